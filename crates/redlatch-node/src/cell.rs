@@ -43,7 +43,8 @@ impl Key {
 
     /// Returns `true` if this key, until it expires, rejects an acquire of `token`.
     pub(crate) fn keeps_out(&self, now: WallMillis, token: &Token) -> bool {
-        // Ignore a reservation that lasts too long: the clock was set back since.
+        // Ignore a reservation that expires more than `RESERVATION_MS` from now: the clock must
+        // have been set back since it was made.
         let is_stale = is_reservation(&self.token) && self.expires_at > now + RESERVATION_MS;
         // R18: a waiter may take a key that is reserved for it.
         self.token != *token && self.token != reservation(&token.nonce()) && !is_stale
@@ -92,8 +93,8 @@ impl<const W: usize> Cell<W> {
         self.key.take_if(|key| is_released_by(&key.token, token)).is_some()
     }
 
-    /// Like [`WaitQueue::join`]. A waiter that becomes first also takes over a poller's
-    /// reservation.
+    /// Like [`WaitQueue::join`]. In addition, if the key is reserved for a poller and the joining
+    /// waiter becomes first in the queue, the reservation moves to that waiter.
     pub(crate) fn join(
         &mut self,
         now: WallMillis,

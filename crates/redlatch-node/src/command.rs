@@ -67,8 +67,10 @@ pub enum Command<'a> {
         op: Op,
         /// The lock keys.
         names: Vec<&'a [u8]>,
-        /// The queue keys of a release, or the fence keys of another operation: one for each lock
-        /// key, or none. A reader's command has the fence key, the queue key and the readers' key.
+        /// Redlatch's auxiliary keys: queue keys for a release, and fence keys for any other
+        /// operation. There is one for each lock key, or there are none.
+        ///
+        /// A reader's command has the fence key, the queue key and the readers' key.
         own_keys: Vec<&'a [u8]>,
         /// How long fences are retained, in milliseconds.
         retention_ms: u64,
@@ -84,7 +86,7 @@ pub enum Command<'a> {
     },
     /// The script that declares a node new, so that the restart guard does not quarantine it.
     DeclareFresh {
-        /// The marker of the guard.
+        /// The key in which the restart guard stores the node's `run_id`.
         marker: &'a [u8],
     },
     /// `SET name token NX PX ttl`.
@@ -162,7 +164,8 @@ pub(crate) fn wants_hints(args: &[&[u8]]) -> bool {
         && [ACQUIRE, ACQUIRE_SEVERAL, SHARED].iter().any(matches)
 }
 
-/// Returns the current version of a script. The model implements only that version.
+/// Finds the script that matches `predicate`, and returns its current version. The model implements
+/// only the current versions.
 fn find(predicate: impl Fn(&Script) -> bool) -> Option<Script> {
     let script = all_scripts().find(predicate)?;
     let versions = VERSIONS.iter().find(|versions| versions.released.contains(&script.sha1));

@@ -80,7 +80,8 @@ impl Nodes {
         }
     }
 
-    /// Returns `true` if the test rejects the lock with this key, or has started its job.
+    /// Returns `true` if the test withholds the lock with this key from the client: the nodes are
+    /// set to reject it, or the test has marked its job as running elsewhere.
     #[must_use]
     pub fn withholds(&self, name: &[u8]) -> bool {
         let is_running = |node| holds(node, 0, &STRANGER, &[name]);

@@ -27,7 +27,8 @@ impl Guard {
             *self = Self { marker: run_id, quarantined_until: now + max_ttl };
         }
         if now > self.quarantined_until {
-            // Redis has deleted the expired key, so a backward clock jump does not restore it.
+            // Clear the quarantine. Redis has deleted the expired key by now, so a backward clock
+            // jump does not restore it.
             self.quarantined_until = 0;
             return Ok(());
         }

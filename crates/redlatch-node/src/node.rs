@@ -13,8 +13,8 @@ use crate::guard::Guard;
 use crate::queue::{Notify, WaitQueue};
 use crate::readers::Readers;
 
-/// The capacity of one queue. Further waiters poll. The capacity exceeds the scripts' step limit,
-/// so that the model shows the effect of that limit.
+/// The capacity of one queue. Further waiters poll. This is more than the number of waiters that a
+/// script scans (`MAX_STEPS`), so that the model shows the effect of that limit.
 const WAITERS: usize = 128;
 /// The maximum number of readers of one lock. Further readers wait.
 const READERS: usize = 256;
@@ -86,8 +86,10 @@ impl Node {
         self.guards.entry(marker.into()).or_default()
     }
 
-    /// Parses and runs one Redis command. A release calls `notify`, which stands for `PUBLISH`, for
-    /// each waiter until a notification is delivered.
+    /// Parses and runs one Redis command.
+    ///
+    /// `notify` stands in for `PUBLISH`. A release calls it for one waiter after another, until a
+    /// notification is delivered.
     pub fn execute(&mut self, now: WallMillis, args: &[&[u8]], notify: Notify<'_>) -> Value {
         if let Some(encoded) = self.replace(now, args).or_else(|| self.mark(now, args)) {
             return encoded;
@@ -111,7 +113,8 @@ impl Node {
         }
     }
 
-    /// Runs one command of a batch. Replies with `ALONE` if the command is not on the fast path.
+    /// Runs one command of a batch. If the command is not on the batch's fast path, replies with
+    /// `ALONE`, which tells the client to send it separately.
     fn run_in_batch(
         &mut self,
         now: WallMillis,
@@ -311,7 +314,8 @@ impl Node {
         });
         for (name, cell) in names.iter().zip(&cells) {
             self.set_key(name, cell.key);
-            // A writer's seal makes the fence a writer's, so the next reader has to raise it.
+            // After a writer's seal, the fence belongs to the writer. Forget the readers' fence, so
+            // that the next reader raises the fence instead of sharing it.
             if let (Op::Seal { token, .. }, Reply::Accepted { .. }) = (op, reply)
                 && let Some(readers) = self.readers.get_mut(*name).filter(|_| !token.is_shared())
             {

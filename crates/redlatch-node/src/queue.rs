@@ -48,7 +48,8 @@ pub struct WaitQueue<const W: usize> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Member {
     Waiter(Waiter),
-    /// A client that has not used its latest reservation yet, and may never use it.
+    /// Marks a client that was notified of a reservation, but has not used it yet and may never do
+    /// so. The client's listeners get no further reservation while this marker exists.
     Unused(Client),
 }
 
@@ -104,7 +105,8 @@ impl<const W: usize> Default for WaitQueue<W> {
     }
 }
 
-/// Leaves out the expiry, which is far beyond what a model checker explores.
+/// Does not hash `expires_at`: a queue expires far later than any time that a model checker
+/// explores.
 impl<const W: usize> Hash for WaitQueue<W> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.members.iter().flatten().for_each(|member| member.hash(state));
@@ -193,8 +195,9 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    /// Restores the deadline of a poller whose reservation moves to the `first` waiter. Returns
-    /// whether the reservation moves.
+    /// Returns `true` if the reservation of the poller `reserved` moves to the waiter `first`,
+    /// which must be at the head of the queue. The poller stays queued, with its normal deadline
+    /// restored.
     pub(crate) fn move_reservation(
         &mut self,
         now: WallMillis,
@@ -222,8 +225,8 @@ impl<const W: usize> WaitQueue<W> {
         for _ in 0..MAX_STEPS {
             let Waiter { nonce, polls, .. } = self.waiters().nth(skipped)?;
             if polls {
-                // A poller stays first until its reservation ends, so that the reservation can
-                // still move to another waiter.
+                // Keep a poller at the head of the queue until its reservation ends, so that the
+                // reservation can still move to another waiter.
                 if !self.set_deadline(&nonce, now + RESERVATION_MS) {
                     self.take(&nonce);
                 }
@@ -262,7 +265,8 @@ impl<const W: usize> WaitQueue<W> {
         self.visible().find(|waiter| waiter.role == Role::Writer)
     }
 
-    /// Returns `true` if a writer waits, or if too many readers wait to rule that out.
+    /// Returns `true` if a writer may be waiting: either a script call finds one, or it reaches its
+    /// scan limit and sees only readers.
     pub(crate) fn may_have_writer(&self) -> bool {
         self.first_writer().is_some() || self.visible().count() == MAX_STEPS as usize
     }
@@ -289,8 +293,8 @@ impl<const W: usize> WaitQueue<W> {
             if waiter.polls && waiter.nonce == poller.nonce {
                 has_position = Some(counts(&waiter));
             } else if !waiter.polls || has_position.is_none() {
-                // Listeners are compared with the time in the peek, even if the poller joined
-                // earlier.
+                // Count every listener that sorts before the position in the peek, even if the
+                // poller's stored position is earlier.
                 ahead += u32::from(counts(&waiter));
             }
         }

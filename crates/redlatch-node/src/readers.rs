@@ -11,7 +11,7 @@ use crate::cell::{
 };
 use crate::queue::{Notified, Notify, Role, Waiter};
 
-/// The longest time for which new readers are blocked after a writer last reported that it waits.
+/// How long new readers stay blocked, at most, after a writer has last reported that it is waiting.
 pub const WANTED_MS: u64 = names::PLACE_MS;
 
 /// The readers of a lock, which a node stores beside its [`Cell`]. Unlike Redis, the model rejects
@@ -83,7 +83,8 @@ impl<const R: usize> Readers<R> {
                     true => self.release_reader(cell, now, token, position),
                     false => self.release_writer(cell, now, token, position),
                 };
-                // Leave the key free for a writer outside the queue, or readers would starve it.
+                // Skip the hand-over if the only waiting writer is outside the queue. The key has
+                // to stay free for that writer, or readers would starve it.
                 if self.readers_blocked_for(now).is_none() || cell.queue.may_have_writer() {
                     cell.hand_over(now, notify);
                 }
@@ -159,10 +160,12 @@ impl<const R: usize> Readers<R> {
         Reply::Accepted { fence: proposal.and(Fence::new(cell.fence)) }
     }
 
-    /// Returns the fence of a reader that finds the fence `stored` at `time`, in microseconds. The
-    /// first reader after a writer raises the fence, and overlapping readers share it.
+    /// Returns the fence for a new reader, given the `stored` fence and the current `time` in
+    /// microseconds. The first reader after a writer raises the fence, and overlapping readers
+    /// share it.
     fn fence_of_reader(&self, stored: u64, time: u64, is_first: bool) -> u64 {
-        // The node may have restarted with an older fence.
+        // Use the current whole second as a lower bound, because the node may have restarted with
+        // an older fence.
         let whole_second = time - time % 1_000_000;
         if stored == 0 {
             time
@@ -251,12 +254,13 @@ impl<const R: usize> Readers<R> {
             }
             Some(Waiting::Peeks | Waiting::Leaves) => None,
         });
-        // A poller of an earlier Redlatch version sends no position. A second attempt shows that it
-        // waits.
+        // Treat a writer as waiting from its second attempt on, even without a position: pollers of
+        // earlier Redlatch versions send none.
         let seems_to_wait = (position.is_none() && token.attempt() > 1).then_some(WANTED_MS);
         if waits.is_none() && (was_queued || was_undone) {
-            // Only the last writer to leave admits readers. A writer that is too far back in the
-            // queue to be scanned blocks readers again when it next joins.
+            // Unblock readers only when the last queued writer leaves. The scan can miss a writer
+            // that is far back in the queue, but that writer blocks readers again when it next
+            // joins.
             if self.readers_blocked_for(now).is_some() && cell.queue.first_writer().is_none() {
                 self.readers_blocked_until = None;
             }
@@ -283,8 +287,8 @@ impl<const R: usize> Readers<R> {
         self.readers_blocked_until?.checked_sub(now).filter(|left| *left <= WANTED_MS)
     }
 
-    /// Returns the lock key, which expires with its last reader. Redis cannot set an expiry of
-    /// `now`.
+    /// Returns the lock key, which expires with its last reader. The expiry is at least `now + 1`,
+    /// because Redis cannot set an expiry of `now`.
     fn key(&self, now: WallMillis) -> Option<Key> {
         let expires_at = self.iter(now).map(|entry| entry.expires_at).max()?.max(now + 1);
         Some(Key { token: Token::READERS, expires_at })

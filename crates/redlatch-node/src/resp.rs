@@ -37,7 +37,7 @@ pub fn item<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<Item<'a>>> {
         }
         b'*' | b'~' | b'>' => item.children = length()?,
         b'%' => item.children = 2 * length()?,
-        // Attributes precede the value that they belong to.
+        // Count one more child: an attribute is followed by the value that it describes.
         b'|' => item.children = 2 * length()? + 1,
         _ => {}
     }

@@ -87,7 +87,8 @@ fn the_nodes_time_counts_if_the_clients_is_not_near_it() {
     }
 }
 
-/// R15: by then the node's own time exceeds the fence, so nothing depends on the stored fence.
+/// R15: once the retention has passed, the node's own time exceeds the stored fence, so the next
+/// fence does not depend on it.
 #[test]
 fn a_fence_is_forgotten_when_the_clock_is_well_past_it() {
     let mut cell: Cell = Cell { fence: NOW * 1_000 + 999, ..Cell::default() };
@@ -245,7 +246,7 @@ fn a_waiter_keeps_its_position() {
     assert_eq!(hand_over(&mut cell, token(9, 1), &[1, 2]).1, [first]);
 }
 
-/// R18: a stopped client costs other clients one reservation, however many waiters it has.
+/// R18: a stopped client delays other clients by only one reservation, however many waiters it has.
 #[test]
 fn the_waiters_of_a_client_that_does_not_use_a_reservation_are_skipped() {
     let [stopped, other] = [nonce(1, 0), nonce(2, 0)];

@@ -112,8 +112,8 @@ pub enum Error {
         /// The content of the key.
         found: Found,
     },
-    /// A job that runs once was not started, although no majority shows that another client runs
-    /// it or has run it.
+    /// The job of a `once` call was not started, although no majority of nodes shows that another
+    /// client is running it or has run it.
     #[non_exhaustive]
     Blocked {
         /// The lock of the run.
@@ -123,8 +123,8 @@ pub enum Error {
         /// The replies to the last attempt.
         votes: Votes,
     },
-    /// The client for edge workers had so many other calls in flight that this call could not start
-    /// in time.
+    /// This call could not start in time, because too many other calls were in flight. Only the
+    /// client for edge workers returns this error.
     #[non_exhaustive]
     Overloaded {
         /// The resources that were to be locked.
@@ -140,7 +140,8 @@ pub enum Error {
         nodes: usize,
         /// The names of the nodes that both clients have.
         common: Vec<Arc<str>>,
-        /// How long that client's list stays in effect if the client acquires no more locks.
+        /// How long that client's node list stays registered on the nodes if it acquires no more
+        /// locks.
         remaining: Duration,
     },
     /// The client was closed by `Redlatch::shutdown`.
@@ -193,7 +194,8 @@ pub enum Found {
 }
 
 impl Found {
-    /// Fails if any of the keys' `contents` must not be revoked, and reports the worst content.
+    /// Fails if any of the keys' `contents` must not be revoked. If several must not, reports a
+    /// record in preference to another library's lock.
     #[doc(hidden)]
     pub fn check(contents: impl Iterator<Item = Content>, is_foreign: bool) -> Result<(), Self> {
         match contents.filter(|content| !content.may_revoke(is_foreign)).max() {
@@ -257,7 +259,8 @@ impl Error {
         self.failure() == Failure::Denied
     }
 
-    /// Classifies the error of an acquire for a recipe.
+    /// Classifies the error of an acquire, so that a recipe (such as a semaphore) can decide
+    /// whether to retry.
     #[doc(hidden)]
     #[must_use]
     pub fn failure(&self) -> Failure {
@@ -285,7 +288,8 @@ impl Error {
         Self::Blocked { resources, obstacle, votes }
     }
 
-    /// Converts the error from extending a job's claim into the error of the job.
+    /// Converts the error from extending a job's claim into the job's error: `AtRisk` becomes
+    /// `NoQuorum`.
     #[doc(hidden)]
     #[must_use]
     pub fn not_prolonged(self) -> Self {

@@ -38,15 +38,17 @@ pub struct Options {
     purpose: Purpose,
 }
 
-/// The role of a lock in a recipe.
+/// What a lock is used for: on its own, or as a step of `once` or of a semaphore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Lock,
-    /// An attempt to claim a run.
+    /// A short lock with which `once` tries to claim a run of a job.
     Claim,
-    /// The lock of a run whose ttl is its `keep`.
+    /// The lock of the client that has won a run, if the lock's ttl is `keep` (the time for which
+    /// the nodes remember the run).
     Winner,
-    /// One of several acquires of a call that has `waited` for a permit.
+    /// One of the acquires with which a semaphore call searches for a permit. `waited` is how long
+    /// the call has waited so far.
     Search {
         waited: Duration,
     },
@@ -221,7 +223,8 @@ impl Options {
     /// Takes each option that is not set from the `defaults` of the client.
     #[doc(hidden)]
     pub fn or(self, defaults: &Self) -> Self {
-        // A default number of attempts would cut short the wait that a call requests.
+        // Ignore the default `max_attempts` if the call sets its own wait, which the limit would
+        // cut short.
         let default_attempts = if self.wait.is_none() { defaults.max_attempts } else { None };
 
         Self {
@@ -335,7 +338,8 @@ impl Options {
     /// lock.
     #[doc(hidden)]
     pub fn for_permit(self, is_http: bool) -> Result<Self, Error> {
-        // Over HTTP, the attempts are spread over the wait.
+        // Over HTTP, don't shorten the wait by default: the attempts are spread over the whole
+        // wait.
         let usual = if is_http { Duration::MAX } else { Retry::MAX_DELAY };
         let delay = self.delays.map_or(usual, |(_, max)| max);
         let limit =
@@ -343,7 +347,8 @@ impl Options {
         Self { wait: Some(self.max_wait().min(limit)), max_attempts: None, ..self }.exclusive()
     }
 
-    /// Returns the options for a further acquire of a call that has `waited` for a permit.
+    /// Returns the options for a further acquire of a semaphore call. `waited` is how long the call
+    /// has waited for a permit so far.
     #[doc(hidden)]
     pub fn for_search(&self, waited: Duration) -> Self {
         Self { purpose: Purpose::Search { waited }, ..self.clone() }
@@ -351,8 +356,9 @@ impl Options {
 
     /// Makes one attempt on a permit.
     ///
-    /// A call that can wait does not retry the attempt after a split vote: while a node hangs, two
-    /// calls would keep each other from trying the other permits for seconds.
+    /// If the call can wait, the attempt is not retried after a split vote. Otherwise, while a node
+    /// hangs, two calls would keep splitting the vote on one permit for seconds instead of trying
+    /// the other permits.
     #[doc(hidden)]
     pub fn for_try(self) -> Self {
         let first_attempt = if self.can_wait() { FirstAttempt::Only } else { self.first_attempt };

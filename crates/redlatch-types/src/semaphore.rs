@@ -62,8 +62,8 @@ impl Permits {
     }
 }
 
-/// Runs a `search`, whose wait is the wait in `options`. Returns the permit, and the total number
-/// of HTTP requests that its lock may make.
+/// Runs `search` until it gets a permit or fails. `search` and `options` must have the same wait.
+/// Returns the permit, and the total number of HTTP requests that its lock may make.
 ///
 /// `acquire` acquires the permit with the given number, within the given number of HTTP requests;
 /// dropping its future cancels the acquire. `read` gets the values of all permits from a node,
@@ -93,13 +93,14 @@ where
 
         match step {
             Step::Try(permit) => {
-                // The application sees the first attempt, and the attempt that is granted.
+                // Mark every attempt after the first as internal. The application sees only the
+                // first attempt, and the attempt that is granted.
                 let options = match last_error {
                     None => options.clone(),
                     Some(_) => options.for_search(Duration::ZERO),
                 };
 
-                // Unboxed, an acquire can overflow the caller's stack in a debug build.
+                // Box the future: unboxed, it can overflow the caller's stack in a debug build.
                 let attempt = Box::pin(acquire(permit, options.for_try(), max_requests));
                 match queues.race(attempt).await {
                     First::Queue(result) => break result?,
@@ -123,8 +124,8 @@ where
     Ok((granted, search.max_requests(true)))
 }
 
-/// The pending acquires with which a call waits in the queues of permits. Dropping an acquire
-/// cancels it, and releases a permit that it has just been granted.
+/// The pending acquires of one call, each waiting in the queue of one permit. Dropping an acquire
+/// cancels it, and releases its permit if that has just been granted.
 struct Queues<A> {
     waits: [Option<Wait<A>>; 2],
 }
@@ -154,8 +155,8 @@ impl<G, A: Future<Output = Result<G, Error>>> Queues<A> {
         }
     }
 
-    /// Runs a step of the search, unless a queued acquire ends the call first. This crate has no
-    /// `select`, because it depends on no runtime.
+    /// Runs a step of the search, unless a queued acquire ends the call first. This is a
+    /// handwritten `select`, because this crate depends on no runtime.
     async fn race<T>(&mut self, step: impl Future<Output = T>) -> First<G, T> {
         let mut step = pin!(step);
         poll_fn(|context| match self.poll_end(context) {
@@ -169,7 +170,8 @@ impl<G, A: Future<Output = Result<G, Error>>> Queues<A> {
         for slot in &mut self.waits {
             let Some(wait) = slot else { continue };
             match wait.acquire.as_mut().poll(context) {
-                // The next step joins that queue again.
+                // Drop the failed acquire and keep searching. The next step joins that permit's
+                // queue again.
                 Poll::Ready(Err(error)) if error.failure().is_worth_waiting() => *slot = None,
                 Poll::Ready(result) => return Poll::Ready(result),
                 Poll::Pending => {}
@@ -203,7 +205,8 @@ fn explain(error: Error, search: &Search) -> Error {
     if search.has_spent_budget() { error.with_spent_budget() } else { error }
 }
 
-/// Returns a `Contended` error. `last_error` may stem from an outage that has since ended.
+/// Returns the `Contended` error for a full semaphore. Reuses `last_error` only if it is
+/// `Contended` too, because any other error may stem from an outage that has since ended.
 fn all_taken(last_error: Option<Error>) -> Error {
     let contended = last_error.filter(|error| matches!(error, Error::Contended { .. }));
     let cause = Cause::Contended { retry_after: None };

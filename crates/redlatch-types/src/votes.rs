@@ -103,7 +103,7 @@ pub struct Votes {
     pub(crate) are_on_permit: bool,
     /// So many nodes deny access that fewer than a majority remain.
     pub(crate) is_denied: bool,
-    /// The call has spent the requests that it may make in a Worker.
+    /// The call has used up its budget of requests in a Worker.
     pub(crate) has_spent_budget: bool,
     /// The result of [`Session::rejected_by`].
     pub(crate) content: Content,
@@ -148,8 +148,8 @@ impl Votes {
         }
     }
 
-    /// Adds to an overdue node's error what the client has `awaited`, if that was something other
-    /// than a reply.
+    /// Appends `awaited` to the error text of the overdue node at `index`. `awaited` describes what
+    /// the client was waiting for instead of a reply, such as a handshake.
     #[doc(hidden)]
     pub fn explain_wait(&mut self, index: usize, awaited: &str) {
         if let Some((_, text)) = self.overdue.iter_mut().find(|(node, _)| *node == index) {
@@ -185,7 +185,8 @@ impl Votes {
             return format!("too few nodes agreed in time{}{}", self.reasons(), self.advice());
         }
 
-        // An attempt may fail before all nodes have replied, so more nodes may be down.
+        // Say "at most" if a reply is still pending: an attempt can fail before all nodes have
+        // replied, so more nodes may be down.
         let is_cut_short =
             self.texts().any(|(_, vote, text)| *vote == Vote::NoAnswer && text.is_none());
         let at_most = if is_cut_short { "at most" } else { "only" };

@@ -42,7 +42,7 @@ fn a_failed_session_explains_itself_without_secrets() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "tests run where there is a clock")]
 fn a_holder_is_named_with_the_time_since_its_grant() {
-    // Half an hour more than is printed, so that a slow machine does not matter.
+    // Add half an hour to the expected "10 h", so that the text is the same on a slow machine.
     let granted = SystemTime::now() - Duration::from_secs(10 * 3_600 + 1_800);
     let since = granted.duration_since(SystemTime::UNIX_EPOCH).expect("a clock");
     let fence = Fence::new(u64::try_from(since.as_micros()).expect("a time"));
