@@ -8,7 +8,7 @@ const RULES: u32 = 22;
 
 #[test]
 fn every_rule_is_cited_in_the_source() {
-    // The crate's documentation lists all rules, which does not count as an implementation.
+    // Skip `lib.rs`: its documentation lists all rules, which does not count as an implementation.
     assert_eq!(uncited("src", &["lib.rs"]), []);
 }
 

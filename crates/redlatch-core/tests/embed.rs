@@ -136,7 +136,7 @@ fn a_failover_and_a_denial_are_recognised_as_redis_rs_prints_them() {
     assert!(is_denied(b"NoPerm: No permissions to access a key"));
 }
 
-/// The loops in the manual drain all replies in each pass.
+/// Shows why the event loops in the manual handle all replies that have arrived in each pass.
 #[test]
 fn a_slow_loop_keeps_its_lock_only_if_it_takes_all_replies_that_have_arrived() {
     for (replies_per_pass, is_kept) in [(usize::MAX, true), (1, false)] {
@@ -338,7 +338,8 @@ fn only_an_outage_fails_the_backlog_of_a_burst() {
 
 #[test]
 fn a_node_that_hangs_or_is_down_costs_a_bounded_number_of_locks_and_requests() {
-    // `just test` has no optimizer. The gate runs this again, with all calls.
+    // Make fewer calls under `just test`, which builds without optimizations. The gate runs this
+    // test again with the full number of calls.
     let calls = if std::env::var_os("REDLATCH_QUICK").is_some() { 1_500 } else { 20_000 };
 
     for (is_down, most) in [(false, 1_000), (true, 4_100)] {
@@ -417,7 +418,8 @@ fn begin_job(endpoint: &mut Endpoint, millis: u64) -> LockId {
     endpoint.acquire(after(millis), &format!("{millis}"), config(1), random, WALL).expect("a name")
 }
 
-/// The loop of release 0.1.3 calls `handle_timeout` only when nothing arrives.
+/// Imitates the event loop of version 0.1.3, which calls `handle_timeout` only when nothing
+/// arrives.
 #[test]
 fn a_busy_loop_that_never_reaches_its_timeout_renews_and_reports_losses() {
     for has_streams in [true, false] {
@@ -457,8 +459,8 @@ fn a_former_primary_is_left_once_it_has_answered() {
 
 #[test]
 fn connections_are_opened_no_more_often_than_they_have_to_be() {
-    // `max_idle` in s, the ms between locks, whether the node is a replica, and the expected number
-    // of connections.
+    // Columns: `max_idle` in seconds, the time between two locks in ms, whether the node is a
+    // replica, and the expected number of connections.
     for (max_idle, gap, is_replica, expected) in
         [(1, 2_000, false, 5), (30, 2_000, false, 1), (30, 10, true, 11)]
     {
@@ -506,7 +508,8 @@ fn a_program_waits_for_a_node_that_works_off_its_releases_until_that_falls_silen
     accept_all(&mut endpoint);
     locks.iter().for_each(|lock| endpoint.release(NOW, *lock));
 
-    // Newest first, so that the locks which the endpoint has forgotten come last.
+    // Reply to the newest releases first, so that the replies for locks that the endpoint has
+    // already forgotten come last.
     let releases: Vec<_> = from_fn(|| endpoint.poll_request()).collect();
     for (millis, request) in (0..).zip(releases[1..].iter().rev()) {
         endpoint.handle_reply(after(millis), request.id, &[1]);

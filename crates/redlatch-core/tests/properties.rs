@@ -1,5 +1,7 @@
-//! Property tests with random stories: any inputs, in any order, at any time, checked against a
-//! slow oracle of R1 and its consequences. A failure prints the shrunk story and its transcript.
+//! Property tests with random stories.
+//!
+//! A story is a sequence of arbitrary inputs at arbitrary times. A slow oracle checks the lock's
+//! output against R1 and its consequences. A failure prints the shrunk story and its transcript.
 //!
 //! `PROPTEST_CASES` raises the number of stories. Most properties run eight times that number.
 
@@ -38,13 +40,14 @@ fn times(factor: u32) -> ProptestConfig {
     ProptestConfig {
         cases: usual.cases.saturating_mul(factor),
         failure_persistence: Some(Box::new(beside)),
-        // A story has a hundred steps, and shrinking tries each step separately.
+        // Allow many iterations: a story has a hundred steps, and shrinking tries each step
+        // separately.
         max_shrink_iters: 100_000,
         ..usual
     }
 }
 
-/// Plays the story twice: equal inputs in equal states give equal outputs.
+/// Plays the story twice, and checks that both runs give the same transcript.
 fn check(story: &Story) -> Result<Vec<Line>, TestCaseError> {
     let told = |failure: run::Failure| TestCaseError::fail(failure.to_string());
     let (once, again) = (play(story).map_err(told)?, play(story).map_err(told)?);
@@ -65,8 +68,8 @@ proptest! {
         check(&story)?;
     }
 
-    /// R8, R9, R13: deadlines decide when nodes are unresponsive, attempts are bounded, and there
-    /// is no sleep after the last attempt.
+    /// R8, R9, R13: if nodes are unresponsive, each attempt ends at its deadline. The number of
+    /// attempts is bounded, and there is no sleep after the last attempt.
     #[test]
     fn an_acquire_without_answers_fails_within_its_bounds(
         setup in setups(),

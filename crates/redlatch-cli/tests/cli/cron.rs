@@ -1,4 +1,5 @@
-//! A run is never skipped silently by mistake, but can be skipped on purpose if the lock is busy.
+//! Tests that `run` never skips its command silently by mistake, but can skip it on purpose if the
+//! lock is busy.
 
 use redlatch_tests::Cluster;
 
@@ -64,7 +65,7 @@ fn the_outer_locks_are_harmless_in_a_script_and_do_not_grow_with_each_successor(
         command.env("REDLATCH_OUTER_LOCKS", &inherited);
         inherited = ended(command).with_code(0).stdout.replace('\n', "");
 
-        // One entry needs no comma.
+        // Allow no comma: commas separate entries, and the variable must still have only one entry.
         let is_plain = |it: char| it.is_ascii_alphanumeric() || it == ':';
         assert!(!inherited.is_empty() && inherited.chars().all(is_plain), "{inherited}");
     }

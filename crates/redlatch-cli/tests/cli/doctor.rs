@@ -74,7 +74,7 @@ fn nodes_for_tests_are_no_reason_for_a_warning() {
     let cluster = Cluster::start(3);
     let ended = run_doctor(&cluster.urls(), &[]).with_code(0);
     assert_eq!(diagnostics(&ended), [("test_nodes".to_owned(), None)], "{ended:?}");
-    // If one node is persistent, the other nodes may just not be configured yet.
+    // With one persistent node, warn about the other nodes: they may just not be configured yet.
     let safe = safe();
     let urls = [cluster[0].url(), cluster[1].url(), safe.url()];
     let kinds = diagnostics(&run_doctor(&urls, &[]).with_code(1));
@@ -121,8 +121,8 @@ fn each_finding_is_a_row_with_what_to_do() {
     for text in ["allkeys-lru", "maxmemory-policy noeviction", "restart guard", "(all)"] {
         assert!(ended.stdout.contains(text), "no {text}: {ended:?}");
     }
-    // The configuration file's path is not wrapped, and its length depends on the checkout's
-    // location.
+    // Ignore the checkout's path when checking line widths: the configuration file's path is not
+    // wrapped, and its length depends on where the checkout is.
     for line in ended.stdout.replace(env!("CARGO_MANIFEST_DIR"), "").lines() {
         assert!(line.chars().count() <= 100, "{line}");
     }
@@ -135,7 +135,7 @@ fn a_node_that_forgets_when_it_is_restarted_is_found_unless_there_is_a_restart_g
     let server = RedisServer::start();
     assert_found(&server, &server.url(), &[], &["not_persistent"]);
     assert_found(&server, &server.url(), &["--restart-guard", "10m"], &[]);
-    // Snapshots are older than the latest locks.
+    // Snapshots do not count as persistence, because a snapshot lacks the latest locks.
     server.command(&["CONFIG", "SET", "save", "1 1"]);
     assert_found(&server, &server.url(), &[], &["not_persistent"]);
     assert_found(&server, &server.url(), &["--plain"], &["not_persistent"]);
@@ -228,7 +228,8 @@ fn nodes_that_are_down_or_hang_are_found_in_bounded_time() {
 #[test]
 fn a_node_that_takes_too_long_to_answer_is_found() {
     let server = safe();
-    // No reply arrives within half of this node timeout.
+    // A node is slow if its reply takes more than half of the node timeout. At 1 ns, any reply
+    // does.
     let ended = assert_found(&server, &server.url(), &["--node-timeout", "1ns"], &["slow"]);
     assert!(ended.json()["nodes"][0]["latency_us"].as_u64().is_some(), "{ended:?}");
 }
@@ -273,7 +274,7 @@ fn what_a_user_may_not_ask_is_told_to_be_unknown() {
     for (name, rules, command) in cases {
         let server = RedisServer::builder().args(SAFE).user("locker", "s3same", &rules).start();
         let url = server.url_as("locker");
-        // The lock script reads the time as well.
+        // Without `TIME`, expect `rejects_locks` too, because the lock script also reads the time.
         let expected = &["rejects_locks", "unverified"][usize::from(name != "time")..];
         let ended = assert_found(&server, &url, &[], expected);
         let json = ended.json();
@@ -298,7 +299,8 @@ fn scripts_that_are_forbidden_are_found() {
     let cases: [(&[&str], &[&str]); 3] = [
         (&["-eval"], &["scripts_forbidden", "missing_scripts"]),
         (&["-eval", "-evalsha"], &["scripts_forbidden"]),
-        // The client sends the script's source (`EVAL`) each time.
+        // Forbidding only `EVALSHA` is harmless: the client sends the script's source (`EVAL`) each
+        // time.
         (&["-evalsha"], &[]),
     ];
     for (denied, found) in cases {

@@ -76,8 +76,8 @@ fn a_lock_is_renewed_for_as_long_as_the_command_runs() {
 #[test]
 fn what_the_command_has_started_is_ended_with_it() {
     let cluster = Cluster::start(5);
-    // The shell exits immediately on SIGTERM. Its child ignores SIGTERM, and holds the pipe that
-    // `end` waits for.
+    // The shell exits immediately on SIGTERM, but its child ignores SIGTERM. The child keeps the
+    // standard output open, so `end` returns only if redlatch kills the child.
     let inner = "trap '' TERM; echo started; while :; do sleep 0.01; done";
     let script = format!("sh -c \"{inner}\" & wait");
     let running =
@@ -94,6 +94,7 @@ fn the_command_does_not_outlive_redlatch() {
         started(&cluster, &["run", "--ttl", SHORT_TTL, "job"], "echo started; exec sleep 600");
     running.signal(Signal::KILL);
     assert_eq!(running.ended_by(), Some(Signal::KILL.as_raw()));
-    // Redlatch's standard output, which the command shares, is at EOF.
+    // Wait for EOF on redlatch's standard output. The command shares that pipe, so EOF shows that
+    // the command has exited too.
     running.wait_for("");
 }

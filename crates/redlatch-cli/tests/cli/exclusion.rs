@@ -21,7 +21,7 @@ fn commands_exclude_each_other_and_their_fences_grow() {
         room = room.display(),
         log = log.display(),
     );
-    // Without `-q`, redlatch would log that it is waiting.
+    // Pass `-q`, or redlatch would log that it is waiting.
     let args = ["run", "-q", "--wait", "1m", "job", "--", "sh", "-c", &script];
     let all: Vec<_> = (0..COMMANDS).map(|_| start(redlatch(&cluster.urls(), args))).collect();
     for running in all {

@@ -61,7 +61,8 @@ fn a_process_in_a_session_of_its_own_is_stopped_when_the_lock_is_lost() {
     let args = ["run", "--ttl", SHORT_TTL, "--grace", "200ms", "job"];
     let running = started(&cluster, &args, &script);
     cluster.iter().take(2).for_each(|node| node.pause());
-    // The daemon holds the pipe that `end` waits for.
+    // The daemon keeps the standard output open, so `end` returns only if redlatch kills the
+    // daemon.
     running.end().with_code(76);
 }
 

@@ -64,7 +64,8 @@ fn mode(path: &std::path::Path) -> u32 {
     fs::metadata(path).expect("the file").permissions().mode() & 0o777
 }
 
-/// Another user could have planted the file in a shared folder. Reading a FIFO would block forever.
+/// A FIFO is rejected as a lease file, because reading it would block forever. Another user could
+/// have planted one in a shared folder.
 #[test]
 fn a_lease_file_is_a_regular_file() {
     let cluster = Cluster::start(1);

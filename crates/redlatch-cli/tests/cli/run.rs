@@ -37,7 +37,7 @@ fn the_command_in_the_quick_start_runs() {
     assert!(fence.parse::<u64>().is_ok(), "{fence}");
 }
 
-/// `status` and `revoke` find no lock.
+/// Runs the shell commands in `docs/recipes.md`. The `status` and `revoke` commands find no lock.
 #[test]
 fn the_commands_in_the_recipes_run() {
     let cluster = Cluster::start(3);

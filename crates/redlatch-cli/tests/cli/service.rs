@@ -13,10 +13,13 @@ use crate::support::{
     start_script, started,
 };
 
-/// Returns a script in which a worker and a daemon outlive the `ending`. Each process prints a line
-/// if it is stopped, and exits when redlatch's input is closed.
+/// Returns a script that starts a worker and a daemon, and then runs the shell code `ending`.
+///
+/// Both processes outlive the script. Each prints a line if it is stopped, and exits when
+/// redlatch's input is closed.
 fn leaving_both(ending: &str) -> String {
-    // A shell misses a signal that comes just before its `read` blocks, but not before a `wait`.
+    // Block in `wait` instead of `read`: a shell misses a signal that arrives just before its
+    // `read` blocks, but not one that arrives just before a `wait`.
     let process = r#"cat <&3 5>&- & trap "echo $0; exit" TERM; exec 5>&-; wait"#;
     format!(
         "exec 3<&0 4>&1
@@ -58,7 +61,7 @@ fn a_standby_says_once_when_each_outage_begins_and_ends() {
     node.restart();
     expect("the nodes can be used again");
 
-    // An inspection would not show this.
+    // Make the node run out of memory. An inspection of the lock would not reveal this outage.
     node.command(&["CONFIG", "SET", "maxmemory", "1"]);
     node.command(&["DEL", "job"]);
     expect("OOM");
@@ -110,7 +113,7 @@ fn a_worker_of_a_failed_leader_is_killed_if_it_does_not_stop_and_a_daemon_lives_
 #[test]
 fn a_signal_stops_the_daemon_of_a_failed_leader() {
     let cluster = Cluster::start(1);
-    // This worker keeps redlatch waiting.
+    // The script's worker ignores the four signals below, which keeps redlatch waiting for it.
     let script = r#"exec 3<&0 4>&1
         : $(setsid sh -c 'cat <&3 >&4 & trap "echo stopped; exit" TERM; exec >&4; wait' &)
         trap '' TERM INT QUIT HUP; cat <&3 & exit 3"#;
@@ -246,7 +249,7 @@ fn an_operator_learns_which_settings_are_used() {
     with("status job", &guess).assert_stderr_contains(r#"has no effect, so the key prefix is """#);
     assert_eq!(with("status --key-prefix=a: job", &guess).stderr, "");
 
-    // Not even root can search this folder.
+    // Use a symlink loop as the configuration folder: not even root can search it.
     let folder = cluster[0].directory().join("loop");
     symlink(&folder, &folder).unwrap();
     let home = [("REDLATCH_CONFIG", ""), ("XDG_CONFIG_HOME", folder.to_str().unwrap())];

@@ -16,7 +16,8 @@ fn file(server: &RedisServer, name: &str, text: &str) -> PathBuf {
 
 /// Acquires with these arguments, and with a configuration file in one of its three locations.
 fn acquire(args: &[&str], environment: &[(&str, &str)]) -> Ended {
-    // These files replace the tests' configuration file, so pass its node timeout as a flag.
+    // Pass the node timeout as a flag. It normally comes from the shared test configuration file,
+    // which the tests in this module replace with their own files.
     let flags = ["acquire", "--json", "--node-timeout", "1m"];
     let mut command = redlatch(&[], flags.iter().chain(args));
     command.envs(environment.iter().copied());

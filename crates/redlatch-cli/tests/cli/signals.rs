@@ -7,8 +7,8 @@ use crate::support::{eventually, is_free, program, redlatch, run, start, start_s
 
 /// A script that prints each signal that it receives, and exits with 3 on TERM.
 ///
-/// On standard error, the shell also reports `sleep` children that receive the same signals. They
-/// must not dump core.
+/// The script's `sleep` children receive the same signals, which the shell reports on standard
+/// error. `ulimit` keeps those children from dumping core.
 const PRINTS_SIGNALS: &str = "
     ulimit -c 0
     for name in HUP INT QUIT USR1 USR2 CONT WINCH; do trap \"echo $name\" $name; done

@@ -16,8 +16,8 @@ pub(crate) const REDLATCH: &str = env!("CARGO_BIN_EXE_redlatch");
 
 /// The ttl of a lock that has to be renewed or to expire within a test.
 ///
-/// The CLI runs in real time, and has a third of this ttl for each step: to renew the lock, and to
-/// stop its command.
+/// The CLI runs in real time. It gets a third of this ttl to renew the lock, and a third to stop
+/// its command.
 pub(crate) const SHORT_TTL: &str = "15s";
 
 /// Builds a `redlatch` command with these nodes in its environment, and none of the developer's

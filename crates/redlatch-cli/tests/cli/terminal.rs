@@ -51,7 +51,7 @@ fn control_c_reaches_the_command_once() {
         keyboard.write_all(key).expect("a key press");
         running.wait_for(name);
     }
-    // Signals that no key can send are forwarded.
+    // No key sends USR1 or TERM, so redlatch forwards these signals to the command.
     running.signal(Signal::USR1);
     running.wait_for("USR1");
     running.signal(Signal::TERM);
@@ -70,7 +70,8 @@ fn control_c_releases_the_lock_of_a_command_that_it_ends() {
     assert!(is_free(&cluster, "job"));
 }
 
-/// Bash continues if the program exits normally, regardless of the exit code.
+/// Redlatch has to die of SIGINT itself. If it exited normally, with any exit code, Bash would
+/// continue with the rest of the script.
 #[test]
 fn control_c_ends_the_script_around_the_command() {
     let cluster = Cluster::start(3);
@@ -90,15 +91,15 @@ fn the_command_can_read_the_terminal() {
     assert_eq!(running.end().with_code(0).stdout, "got hello\n");
 }
 
-/// These signals do not come from the terminal, so unless redlatch stops the command's descendants,
-/// they outlive the command.
+/// A signal sent with `kill` reaches only redlatch, unlike Ctrl-C. So redlatch has to stop the
+/// command's descendants itself, or they would outlive the command.
 #[cfg(target_os = "linux")]
 #[test]
 fn whoever_the_command_has_started_ends_with_it() {
     let cluster = Cluster::start(3);
     let endless = "echo started; while :; do sleep 0.01; done";
     let shell = format!("sh -c '{endless}'; :");
-    // Python closes the files that its children would inherit.
+    // Also try Python: unlike a shell, it closes inherited file descriptors in its children.
     let python = format!(
         "exec python3 -c 'import subprocess; subprocess.call([\"sh\", \"-c\", \"{endless}\"])'"
     );
@@ -113,7 +114,8 @@ fn whoever_the_command_has_started_ends_with_it() {
     }
 }
 
-/// Python closes the files that its workers would inherit.
+/// The command is a Python program, because Python closes inherited file descriptors in the workers
+/// that it spawns.
 #[cfg(target_os = "linux")]
 #[test]
 fn the_lock_is_held_for_workers_that_outlive_the_command() {
@@ -164,8 +166,8 @@ while got := sigtimedwait(wanted, 60):
             running.signal(signal);
             running.wait_for(name);
 
-            // Suspend redlatch, or the kernel could coalesce a second signal with the signal from
-            // the key press.
+            // Suspend redlatch until the command has reported the key press. Otherwise, if redlatch
+            // wrongly forwarded the signal, the kernel could coalesce the two signals.
             running.signal(Signal::STOP);
             waitid(WaitId::Pid(running.pid()), WaitIdOptions::STOPPED).expect("a child");
             keyboard.write_all(&[key]).expect("a key press");
@@ -205,7 +207,8 @@ while got := sigtimedwait(wanted, 60):
         start_program(cluster, REDLATCH, &["run", "job", "--", "python3", "-c", REPORTER])
     }
 
-    /// Returns the signals that reach the command before a USR1, which redlatch handles after them.
+    /// Returns the signals that redlatch has forwarded to the command. Sends USR1 as an end marker,
+    /// which redlatch handles after those signals.
     fn passed_on(running: &mut Running) -> String {
         running.signal(Signal::USR1);
         iter::repeat_with(|| running.line())

@@ -20,13 +20,14 @@ pub(crate) use ensure;
 
 pub(crate) type Check = Result<(), String>;
 
-/// A command and when it was handed out: the earliest time at which its first byte could leave.
+/// A command, and when the driver polled it from the lock ("handed out"). That is the earliest time
+/// at which the command's first byte could have been sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Handed {
     pub(crate) command: Command,
     pub(crate) at: u64,
     pub(crate) answered: bool,
-    /// How many extensions of the token had started.
+    /// How many extensions of the token had started when the command was handed out.
     pub(crate) extensions: usize,
 }
 
@@ -54,7 +55,7 @@ pub(crate) struct Oracle {
     is_early: bool,
     /// The latest attempt began after notifications from a majority.
     was_notified: bool,
-    /// Everything was drained after every input so far.
+    /// The driver has polled all of the lock's output after every input so far.
     is_tidy: bool,
 }
 
@@ -63,7 +64,8 @@ pub(crate) struct Oracle {
 struct Wait {
     /// When the next attempt begins, unless the lock is notified.
     at: u64,
-    /// From this time on the attempt may also begin, to renew the queue position before it expires.
+    /// The next attempt may also begin from this time on, before `at`, in order to renew the queue
+    /// position before it expires.
     renews_at: u64,
     /// The earliest time at which the attempt can be due, unless the lock is notified.
     floor: u64,
@@ -82,7 +84,7 @@ pub(crate) struct History {
     extensions: usize,
     /// The latest extension, until an event reports its result.
     extension: Option<Extension>,
-    /// The previous extension, if the same input ended it.
+    /// The previous extension, if a single input both ended it and started `extension`.
     before: Option<Extension>,
     /// The replies to each extension, however late (R22).
     rounds: Vec<[Ballot; MAX_NODES]>,
@@ -99,20 +101,22 @@ struct Node {
     released: bool,
     /// When the node's key expires, if the latest command that sets the key ran immediately.
     lives_until: u64,
-    /// The node has since replied that the token is not in its key.
+    /// The node has replied that the token is not in its key, and has not been sent a command that
+    /// sets the key since.
     freed: bool,
     said: Option<Vote>,
-    /// The upper bound of the node's promise, counting every acceptance that it ever sent (R1).
+    /// An upper bound on the time until which the node has promised to keep the key (R1). Counts
+    /// every acceptance that the node has ever sent.
     promised_at_most: u64,
-    /// The lower bound, counting only the replies that must count: before the grant, the first
-    /// definite reply (R7).
+    /// A lower bound on the same time. Counts only the replies that the lock is required to count:
+    /// before the grant, that is the node's first acceptance or rejection (R7).
     promised_at_least: u64,
     /// When the node rejected an extension. Commands sent earlier no longer promise anything (R10).
     rejected_at: u64,
     /// The fences that the node reported with the token in its key.
     reports: Vec<Fence>,
-    /// The largest reported fence that must count. Among the replies to the acquire command, only
-    /// the first definite reply must count.
+    /// The largest fence in the replies that the lock is required to count. Of several replies to
+    /// the acquire command, that is only the first acceptance or rejection.
     number: u64,
     /// The node replied to a seal that the token is not in its key.
     gone: bool,
@@ -142,7 +146,8 @@ struct Extension {
     said: [Option<Vote>; MAX_NODES],
 }
 
-/// The reply to a command that counts as a vote: the first definite reply, or else unknown (R7).
+/// A node's vote on a command: its first acceptance or rejection, or `Unknown` if its replies
+/// include neither (R7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Vote {
     Accepted,
@@ -165,8 +170,8 @@ impl Oracle {
         self.tokens.len() - self.acquire.map_or(0, |(_, first)| first)
     }
 
-    /// Returns the maximum number of attempts, including the attempts that settle a split vote or
-    /// that begin because the client has subscribed (R13).
+    /// Returns the maximum number of attempts. This includes the free attempts, which follow a
+    /// split vote or the client's subscription to notifications (R13).
     fn max_tries(&self) -> usize {
         const FREE: usize = 8;
         match (self.setup.max_attempts, self.setup.wait) {
@@ -188,7 +193,7 @@ impl Oracle {
         self.position = position;
     }
 
-    /// Records that the driver has left some output undrained.
+    /// Records that the driver has not polled all of the lock's output after an input.
     pub(crate) fn untidy(&mut self) {
         self.is_tidy = false;
     }
@@ -242,7 +247,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks that a notified lock does not keep waiting (R18). Holds when everything is drained.
+    /// Checks that a notified lock does not keep waiting (R18). Call this only after all output has
+    /// been polled.
     pub(crate) fn check_notified(&self) -> Check {
         let Some(wait) = &self.wait else { return Ok(()) };
         let calls = count(&wait.notified);
@@ -389,7 +395,8 @@ impl Oracle {
                 }
                 let leaves = self.tokens.iter().any(|history| undoes(&token, &history.token));
                 let Some(history) = self.of(&token) else {
-                    // A queued waiter has abandoned an attempt before the attempt began.
+                    // Accept a token that was never seen only in a release that leaves the queue: a
+                    // queued waiter can abandon its next attempt before that attempt begins.
                     ensure!(leaves && position.is_none(), "{command:?} has a token from nowhere");
                     return Ok(());
                 };
@@ -519,8 +526,9 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks the verdict on an attempt in flight, for a driver that drains. The attempt is won or
-    /// lost once the pending replies cannot change the result, and not before (R8).
+    /// Checks that an attempt in flight is won or lost as soon as the pending replies cannot change
+    /// the result, and not before (R8). Applies only if the driver polls all output after each
+    /// input.
     pub(crate) fn check_attempt(&self, now: u64, token: &Token, held: bool) -> Check {
         let Some(history) = self.tokens.iter().find(|history| history.token == *token) else {
             return Ok(());
@@ -549,8 +557,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks the verdict on an extension that is in flight, or that ends with `event`, for a
-    /// driver that drains (R8, R10).
+    /// Checks that an extension is decided correctly (R8, R10). The extension is either in flight,
+    /// or ends with `event`. Applies only if the driver polls all output after each input.
     fn check_extension(&mut self, now: u64, event: Option<&Event>, lease: Option<Lease>) -> Check {
         let (nodes, majority) = (self.setup.nodes, self.setup.majority());
         let Some(lease) = lease else { return Ok(()) };
@@ -613,8 +621,8 @@ impl Oracle {
                 ensure!(!tidy || lease == Some(*told), "{event:?}, but {lease:?} is held");
             }
             Event::Extended(told) | Event::AtRisk { lease: told, .. } => {
-                // A late acceptance at the same time as a missed extension may have extended the
-                // lease.
+                // Allow the held lease to be longer than the lease in the event: a late acceptance
+                // may have extended it at the same instant at which an extension failed.
                 let no_less = |lease: Lease| {
                     lease.token == told.token && lease.valid_until >= told.valid_until
                 };
@@ -643,9 +651,11 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks that a lock that keeps waiting for a holder queues on every node, if it has a
-    /// position. A lock that waits for another reason, or has stopped waiting, queues on no node
-    /// (R18).
+    /// Checks which queues the lock is in after a failed attempt (R18).
+    ///
+    /// If the lock has a queue position and keeps waiting for a holder, it must be queued on every
+    /// node that it listens to. If it waits for another reason, or has stopped waiting, it must not
+    /// be queued anywhere.
     fn check_wait(&mut self, now: u64, event: &Event) -> Check {
         self.wait = None;
         let Event::Retrying { at, cause, .. } = event else { return self.check_left("given up") };
@@ -666,8 +676,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks that no token is left on any node, judging by replies and expiry (R12). Holds when
-    /// the lock of a driver that drains is idle.
+    /// Checks that no token is left on any node, judging by replies and expiry (R12). Applies when
+    /// the lock is idle, if the driver polls all output after each input.
     pub(crate) fn check_idle(&self, now: u64) -> Check {
         for history in &self.tokens {
             let left = |node: &Node| node.asked.is_some() && !node.freed && now < node.lives_until;
@@ -677,8 +687,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks that every node that was sent an acquire of the last token has been sent a release
-    /// (R4, R12). Holds once a driver that drains has seen the token's final event.
+    /// Checks that the last token's release was sent to every node that got its acquire (R4, R12).
+    /// Applies after the token's final event, if the driver polls all output after each input.
     pub(crate) fn check_undone(&self, how: &str) -> Check {
         let Some(last) = self.tokens.last() else { return Ok(()) };
         let owed = |node: &Node| node.asked.is_some() && !node.released;
@@ -723,8 +733,8 @@ impl Node {
         self.freed = false;
     }
 
-    /// Ends the node's probation if the node passed it in an extension that a majority accepted
-    /// (R22).
+    /// Ends the node's probation if it had shown the token before this extension began, and has
+    /// accepted the extension (R22). Call this only for an extension that a majority accepted.
     fn pass(&mut self, ballot: Ballot) {
         if let (true, true, Some(promise)) =
             (ballot.was_on_probation, ballot.had_shown_token, ballot.promise)

@@ -12,8 +12,8 @@ use redlatch_core::{
 use crate::oracle::{Check, Handed, Oracle, ensure, latest, undoes};
 use crate::story::{Answer, Drain, Setup, Step, Story, What};
 
-/// More timeouts than any lock needs to become idle: 20 attempts, each with 50 releases with
-/// exponential backoff from 1 ns to a day, and 64 tries to renew.
+/// An upper bound on the timeouts that a lock needs to become idle. Allows for 20 attempts, 50
+/// releases per attempt (exponential backoff from 1 ns to a day), and 64 tries to renew.
 const MAX_TIMEOUTS: usize = 2_000;
 
 /// An input or output of the lock in a transcript.
@@ -55,12 +55,12 @@ pub(crate) struct Run {
     pub(crate) lock: Lock,
     pub(crate) oracle: Oracle,
     pub(crate) handed: Vec<Handed>,
-    /// The latest time seen.
+    /// The largest clock reading so far, which the lock treats as the current time.
     pub(crate) now: u64,
-    /// The latest reading of the clock.
+    /// The most recent clock reading. It is less than `now` if the clock has gone backwards.
     clock: Instant,
     acquires: u8,
-    /// Everything was drained after every input so far.
+    /// The driver has polled all of the lock's output after every input so far.
     tidy: bool,
     transcript: Vec<Line>,
 }
@@ -104,8 +104,8 @@ impl Run {
         run
     }
 
-    /// Treats the adoption of a lease like any other input: the lease may be lost immediately, and
-    /// then its releases are due.
+    /// Handles the output that adopting a lease may cause, as after any other input. An adopted
+    /// lease may be lost immediately, and then its releases are due.
     fn take_over(&mut self, story: &Story) -> Check {
         if self.setup.adopted.is_none() {
             return Ok(());
@@ -248,8 +248,8 @@ impl Run {
         self.input(now, input, drain)
     }
 
-    /// Returns a command like this lock's commands, but to a node that this lock does not have. It
-    /// comes from a lock with the same latest token and the maximum number of nodes.
+    /// Returns a command with this lock's latest token, addressed to a node that this lock does not
+    /// have. Gets the command from a second lock with the maximum number of nodes.
     fn unknown_node_command(&self, which: u8) -> Option<Command> {
         let config = self.setup.config_of(MAX_NODES).ok()?;
         let token = self.oracle.tokens.last()?.token;
@@ -321,7 +321,8 @@ impl Run {
         Ok(())
     }
 
-    /// Equal inputs in equal states give equal outputs.
+    /// Applies `input` again to `fork`, a copy of the previous state, and checks that the result
+    /// and the new state are the same.
     fn check_repeatable(
         &self,
         mut fork: Lock,
@@ -350,8 +351,8 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that one input has bounded output, and that the timeout is due until the output is
-    /// drained.
+    /// Checks that one input causes a bounded amount of output, and that `poll_timeout` returns the
+    /// current time while any output has not been polled.
     fn check_outputs(&self) -> Check {
         let mut fork = self.lock;
         let outputs = self.setup.nodes * if self.tidy { 1 } else { 2 } + 1;

@@ -123,7 +123,7 @@ pub(crate) struct Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Drain {
     Everything,
-    /// This many commands, after which the driver sleeps.
+    /// The driver polls only this many commands, and then sleeps.
     Commands(u8),
     /// A majority of the commands, just enough for a grant.
     Majority,
@@ -243,9 +243,11 @@ impl Number {
     }
 }
 
-/// Generates any story. Each story uses one of several step distributions, and half of the stories
-/// begin with a grant, because no single distribution reaches the states that take many steps in a
-/// row.
+/// Generates any story.
+///
+/// Some states take many specific steps in a row, and no single distribution of steps reaches them
+/// all. So each story uses one of several distributions, and half of the stories begin with a
+/// grant.
 pub(crate) fn stories() -> impl Strategy<Value = Story> {
     let steps = prop_oneof![
         vec(steps(6, 1, answers()), 0..80),
@@ -255,7 +257,7 @@ pub(crate) fn stories() -> impl Strategy<Value = Story> {
     (setups(), openings(1), steps).prop_map(told)
 }
 
-/// Generates any story of a driver that drains after each input, as it should.
+/// Generates any story in which the driver polls all output after each input, as it should.
 pub(crate) fn tidy_stories() -> impl Strategy<Value = Story> {
     let steps = prop_oneof![
         vec(steps(1, 0, answers()), 0..80),
@@ -268,7 +270,8 @@ fn told((setup, opening, steps): (Setup, Vec<Step>, Vec<Step>)) -> Story {
     Story { setup, steps: [opening, steps].concat() }
 }
 
-/// Generates either no steps, or an acquire that every node that receives it accepts.
+/// Generates the opening of a story: either no steps, or an acquire followed by an acceptance from
+/// each node that it was sent to.
 fn openings(untidy: u32) -> impl Strategy<Value = Vec<Step>> {
     let agreed =
         (drains(1, untidy), drains(1, untidy), proposals()).prop_map(|(one, two, proposal)| {
@@ -319,9 +322,11 @@ pub(crate) fn setups() -> impl Strategy<Value = Setup> {
             u64::MAX => u64::MAX,
             part => thousandths(longest, part).max(1),
         };
-        // Unbounded attempts last as long as the wait, which is 20 attempts, so stories stay short.
+        // Limit the wait to the duration of at most 20 attempts, so that stories stay short:
+        // without `max_attempts`, the lock retries until the wait is over.
         setup.wait = wait.map(|part| thousandths(setup.attempt().saturating_mul(4), part));
-        // A `max_hold` that ends before the minimum validity would be contradictory.
+        // Keep `max_hold` above the minimum validity, or the two settings would contradict each
+        // other.
         setup.max_hold =
             max_hold.map(|part| thousandths(validity, part).max(setup.min_validity + 1));
         setup.adopted = adopted.map(|part| thousandths(validity, part));

@@ -16,14 +16,18 @@ fn the_failure_of_one_acquire_is_not_the_answer_to_the_next() {
     goes_well(setup, &[now(ACQUIRE), due(What::Timeout), again]);
 }
 
-/// An extension misses at the very moment of the release.
+/// An extension times out at the same instant at which the application releases the lock.
 #[test]
 fn a_lease_is_not_at_risk_after_its_release() {
     goes_well(Setup::default(), &[now(ACQUIRE), all(YES), now(What::Extend), due(What::Release)]);
 }
 
-/// The node timeout is longer than the ttl. One of two nodes rejects, both confirm the release,
-/// then the other node's acceptance arrives, and the application cancels.
+/// With two nodes, and a node timeout that is longer than the ttl:
+///
+/// 1. One node rejects the acquire.
+/// 2. Both nodes confirm the release.
+/// 3. The other node's acceptance of the acquire arrives.
+/// 4. The application cancels.
 #[test]
 fn a_node_whose_vote_comes_late_is_asked_again() {
     let setup = Setup { node_timeout: u64::MAX, ..retrying(2, 2) };
@@ -31,8 +35,8 @@ fn a_node_whose_vote_comes_late_is_asked_again() {
     goes_well(setup, &[now(ACQUIRE), of(1, NO), yes(), yes(), all(YES), now(What::Release)]);
 }
 
-/// The grant comes before the third acquire was handed out. Then an extension goes to two nodes,
-/// one of them unresponsive.
+/// The lock is granted before the driver has polled the acquire for the third node. An extension
+/// then goes to only two nodes, one of which is unresponsive.
 #[test]
 fn an_extension_does_not_wait_for_a_node_that_it_has_not_asked() {
     let acquire = Step { drain: Drain::Majority, ..now(ACQUIRE) };

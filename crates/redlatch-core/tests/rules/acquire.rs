@@ -15,7 +15,7 @@ fn validity_counts_from_the_sending_not_from_the_reply() {
     assert_eq!(rig.next_lease().valid_until, ms(40 + VALIDITY));
 }
 
-/// R1: a transport may resend a command, but the lock handed it out only once.
+/// R1: validity counts from when the lock handed out the command, even if a transport resends it.
 #[test]
 fn a_reply_to_a_repeated_command_counts_from_the_first_sending() {
     let mut rig = Rig::acquiring(config(1));
@@ -77,7 +77,7 @@ fn every_attempt_has_a_token_of_its_own() {
     assert!(tokens.iter().all(|token| token.nonce() == Rig::NONCE), "one nonce per acquire");
 }
 
-/// R3: not even if the caller breaks its promise and uses a nonce again.
+/// R3: tokens are unique even if the caller breaks the contract and reuses a nonce.
 #[test]
 fn a_second_acquire_does_not_repeat_the_tokens_of_the_first() {
     let mut rig = Rig::held(config(1));
@@ -88,8 +88,8 @@ fn a_second_acquire_does_not_repeat_the_tokens_of_the_first() {
     assert_eq!(second, token(2));
 }
 
-/// R3: the release of any later attempt undoes the first attempt's keys, and not the other way
-/// round, because the attempt number is part of the token.
+/// R3: the attempt number is part of the token. So a later attempt's release deletes the first
+/// attempt's keys, but the first attempt's release does not delete a later attempt's keys.
 #[test]
 fn attempts_are_numbered_upwards() {
     assert_eq!(token(7).attempt(), 7);
@@ -116,7 +116,7 @@ fn every_way_out_of_acquiring_releases() {
         ("unknown", 3, |rig| rig.answers(0..2, UNKNOWN)),
         ("silent", 3, |rig| rig.timeout_at(NODE_TIMEOUT)),
         ("cancelled", 3, |rig| rig.release().unwrap()),
-        // R16: the node may have taken the key before it restarted.
+        // R16: release on a quarantined node too. It may have set the key before it restarted.
         ("quarantined", 2, |rig| rig.answer(0, quarantined(700))),
     ];
     for (name, nodes, leave) in ways {
@@ -175,7 +175,8 @@ fn a_failed_attempt_names_its_cause_and_the_first_answer_of_each_node() {
         // R16: a quarantine counts as unknown, until the first of the nodes votes again.
         (&[(0, YES), (1, quarantined(700)), (2, quarantined(400))], closed(400)),
         (&[(0, UNKNOWN), (1, quarantined(700))], closed(700)),
-        // R16: a holder is the cause if there would be a majority without it.
+        // R16: the cause is `Contended` if the nodes that rejected the acquire are the reason why
+        // it has no majority.
         (&[(0, quarantined(700)), (1, no(50))], contended(Some(700))),
         (&[(0, no(50)), (1, no(60))], contended(Some(60))),
         (&[(0, no(50)), (1, UNKNOWN)], contended(None)),
@@ -229,7 +230,8 @@ fn a_reply_to_an_earlier_attempt_is_no_vote() {
     }
 }
 
-/// R7: replies to the commands of a lock with more nodes stand for replies from unknown nodes.
+/// R7: to simulate unknown nodes, the test delivers replies to the commands of another lock that
+/// has more nodes.
 #[test]
 fn a_reply_of_an_unknown_node_changes_nothing() {
     let many = Rig::acquiring(config(16));
@@ -368,7 +370,8 @@ fn a_yes_at_the_deadline_is_too_late() {
     }
 }
 
-/// R9: the round's time budget caps a longer node timeout.
+/// R9: a command's deadline is never later than the end of the validity, even if the node timeout
+/// is longer.
 #[test]
 fn no_deadline_is_beyond_what_the_round_is_good_for() {
     let config = config(1).with_node_timeout(millis(30_000)).unwrap();
@@ -382,7 +385,8 @@ fn no_deadline_is_beyond_what_the_round_is_good_for() {
     assert!(matches!(rig.event(), Some(Event::Lost { loss: Loss::Expired, .. })));
 }
 
-/// R16: a quarantine is not the cause if there would be no majority without it either.
+/// R16: the cause is not `Quarantined` if the quarantined node's vote would not have made a
+/// majority either.
 #[test]
 fn a_quarantine_does_not_explain_the_silence_of_all_others() {
     let mut rig = Rig::acquiring(config(5));

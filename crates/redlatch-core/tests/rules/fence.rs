@@ -1,4 +1,4 @@
-//! Fences: one number that a majority is registered for (R15).
+//! Fences (R15). A lock's fence is a number that a majority of the nodes has stored with its token.
 
 use redlatch_core::{Cause, Command, Event, Fence, Lease, Loss, Op, Proposal, Reply};
 
@@ -49,7 +49,7 @@ fn one_round_is_enough_when_a_majority_answers_one_number() {
 #[test]
 fn the_fence_is_the_first_number_that_a_majority_answers() {
     let stories: [(&[u64], Replies<'_>, u64); _] = [
-        // It need not be the largest number.
+        // The fence need not be the largest number in the replies.
         (&[130, 100, 100], &[(3, yes(100))], 100),
         // Nodes 0 and 1 have lost the token, but 2 and 4 can still be sealed to node 3's fence.
         (&[100, 101, 102], &[(0, NO), (1, NO), (3, yes(103)), (4, yes(103)), (2, yes(103))], 103),
@@ -79,8 +79,8 @@ fn lower_numbers_are_sealed_to_the_largest() {
     assert_eq!(lease.valid_until, ms(VALIDITY), "R1: the seal promised nothing");
 }
 
-/// R10: a node that has no token to seal no longer has the lock, even if its reply arrives after
-/// the grant.
+/// R10: a node that rejects a seal no longer has the token. It stops counting for the lock, even if
+/// the rejection arrives after the grant.
 #[test]
 fn a_late_rejection_of_a_seal_ends_the_promise_of_its_node() {
     let mut rig = sealing();
@@ -121,7 +121,8 @@ fn a_late_larger_number_raises_the_mark() {
     assert_eq!(rig.granted().fence, Fence::new(110));
 }
 
-/// R15: a node's registration for a fence still counts after the target fence has been raised.
+/// R15: a node that accepts a seal counts for that seal's fence, even if the lock has since raised
+/// its target fence.
 #[test]
 fn an_answer_to_an_earlier_mark_counts_for_that_mark() {
     let mut rig = sealing();
@@ -132,7 +133,8 @@ fn an_answer_to_an_earlier_mark_counts_for_that_mark() {
     assert_eq!(rig.granted().fence, Fence::new(105), "registered on 0 and 1");
 }
 
-/// R15, R7: an unknown result of a seal from before the raise does not count for the newer seal.
+/// R15, R7: after the target fence is raised, an `Unknown` reply to the old seal does not count as
+/// the reply to the new seal.
 #[test]
 fn an_old_unknown_does_not_answer_a_newer_seal() {
     let mut rig = sealing();
@@ -216,7 +218,8 @@ fn a_repeated_answer_registers_a_node_once() {
     assert_eq!(rig.event(), None, "104 is neither");
 }
 
-/// R15: fences stay below 2^53, and proposals leave half of that to counting.
+/// R15: fences stay below 2^53. Proposals are limited to half of that range, which leaves the other
+/// half for increments.
 #[test]
 fn a_proposal_above_2_to_the_52_is_rejected() {
     assert!(Proposal::from_unix_micros(1 << 52).is_ok());
@@ -244,7 +247,8 @@ fn rejected_at(fence: u64) -> Reply {
     Reply::Rejected { remaining: None, fence: Fence::new(fence) }
 }
 
-/// R15: otherwise the nodes would reply with different fences again.
+/// R15: a retry proposes more than every fence in the replies. With a lower proposal, the nodes
+/// would reply with different fences again.
 #[test]
 fn the_next_attempt_proposes_more_than_any_number_heard() {
     let soon = 1;
@@ -294,7 +298,8 @@ fn a_rejected_seal_takes_the_nodes_promise_back() {
     let mut rig = sealing();
     rig.decide(&[(0, NO), (2, yes(105))]);
     assert_eq!(rig.granted().fence, Fence::new(105), "nodes 1 and 2 are a majority");
-    // Only one of nodes 1 and 2 is extended, and node 0 has no earlier promise to make up for that.
+    // Of nodes 1 and 2, only node 1 accepts the extension. Node 0 has withdrawn its earlier
+    // promise, so it counts again only because it accepts the extension too.
     rig.at(300).extend().unwrap();
     rig.answer(1, YES);
     rig.answer(0, YES);

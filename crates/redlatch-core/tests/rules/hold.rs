@@ -78,7 +78,8 @@ fn validity_is_the_qth_largest_promise_not_the_qth_in_time() {
     assert_eq!(say(2, 0), third, "300, 300, 300");
 }
 
-/// R1, R10: promises of two rounds that each missed add up to a longer lease.
+/// R1, R10: two extensions each fail to reach a majority, but their promises together lengthen the
+/// lease.
 #[test]
 fn partial_extensions_add_up() {
     let mut rig = Rig::extending(config(3), 200);
@@ -92,7 +93,8 @@ fn partial_extensions_add_up() {
     assert_eq!(rig.next_lease().valid_until, ms(200 + VALIDITY), "of 200 and 300");
 }
 
-/// R7: the reply is a promise of its node, but the round that it belongs to is over.
+/// R7: a reply to an earlier extension still counts as its node's promise, but not as a vote in the
+/// current extension.
 #[test]
 fn an_answer_of_an_earlier_round_is_a_promise_and_no_vote() {
     let (mut rig, first) = missed();
@@ -179,7 +181,8 @@ fn a_lock_that_a_majority_rejects_is_lost_at_that_moment() {
     }
 }
 
-/// R1, R10: a command sent before a rejection proves nothing afterwards; a later command does.
+/// R1, R10: once a node has rejected an extension, its acceptance of an earlier command is not a
+/// promise. Its acceptance of a later command is.
 #[test]
 fn a_yes_from_before_a_rejection_is_no_promise() {
     let (mut rig, first) = missed();
@@ -284,7 +287,7 @@ fn only_a_held_lock_is_extended() {
     assert_eq!(rig.extend(), Err(WrongPhase::NotHeld));
 }
 
-/// R11: with no network at all.
+/// R11: the loss is reported on time even if no node replies.
 #[test]
 fn a_loss_is_told_at_valid_until_even_if_nothing_was_ever_answered() {
     let mut rig = Rig::held(config(3));
@@ -446,7 +449,8 @@ fn handed_over() -> Lease {
     Lease { token: token(4), fence: redlatch_core::Fence::new(77), valid_until: ms(VALIDITY) }
 }
 
-/// R1: it is unknown which majority promised, so an extension on any minority adds nothing.
+/// R1: the new holder does not know which majority promised the adopted lease. So an extension that
+/// only a minority accepts does not lengthen the lease.
 #[test]
 fn a_partial_extension_of_an_adopted_lease_adds_nothing() {
     let mut rig = Rig::of(Lock::adopt(config(5), ms(300), &handed_over()), ms(300));
@@ -471,7 +475,8 @@ fn a_lapsed_lease_that_is_adopted_is_lost_at_once() {
     }
 }
 
-/// R12: the keys may live as long as the adopted lease, or one ttl of the new holder.
+/// R12: the release is retried while the keys may exist. They may live as long as the adopted
+/// lease, or for one ttl as the new holder has configured it.
 #[test]
 fn an_adopted_lease_is_released_for_as_long_as_its_keys_may_live() {
     for valid_until in [ms(VALIDITY), ms(60_000)] {

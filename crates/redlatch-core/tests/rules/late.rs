@@ -9,7 +9,8 @@ fn retrying() -> Config {
     config(3).with_retry(attempts_every(5, 50))
 }
 
-/// Returns an attempt that nodes 0 and 1 have rejected and released, and node 2's pending command.
+/// Returns a lock whose attempt has failed, and the acquire that is still in flight to node 2.
+/// Nodes 0 and 1 have rejected the attempt, and have replied to its release.
 fn lost_but_for_node_2(config: Config) -> (Rig, Command) {
     let mut rig = Rig::acquiring(config);
     let late = rig.last_to(2);
@@ -85,7 +86,7 @@ fn a_late_yes_is_released_while_a_later_attempt_is_released() {
     assert!(!rig.lock.is_idle());
 }
 
-/// R6: whatever the late command did, it found the token in the key.
+/// R6: a late acceptance of any command shows that the token was in the key, so it needs a release.
 #[test]
 fn a_late_yes_to_an_extension_is_released() {
     let mut rig = Rig::extending(config(3), 100);
@@ -150,7 +151,7 @@ fn a_late_yes_after_a_loss_is_released_and_revives_nothing() {
     assert!(!rig.is_valid());
 }
 
-/// R6: the key of an acquire with a very late reply may live for a whole ttl from then on.
+/// R6: however late an acquire's reply is, its key may live for a whole ttl after that reply.
 #[test]
 fn a_late_yes_is_worth_a_release_for_a_whole_ttl() {
     let (mut rig, late) = lost_but_for_node_2(config(3));
@@ -163,8 +164,9 @@ fn a_late_yes_is_worth_a_release_for_a_whole_ttl() {
     assert_eq!(last, ms(5_000 + EXPIRY));
 }
 
-/// R6, R7: no transport keeps commands in order, so a release that overtook its acquire found
-/// nothing. The release's reply, even if it arrives last, says nothing about the acquire's effect.
+/// R6, R7: transports do not guarantee order, so a release can overtake its acquire and find no
+/// key. The reply to that release does not show that the key is gone, even if it arrives after the
+/// acquire's reply.
 #[test]
 fn an_old_no_to_a_release_does_not_answer_the_one_more() {
     let mut rig = Rig::acquiring(config(3));

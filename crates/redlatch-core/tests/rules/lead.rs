@@ -16,7 +16,8 @@ fn only_what_can_never_work_ends_a_candidacy() {
     use Failure::{Contended, Denied, Invalid, Outage, Suspended};
     assert_eq!(survived(&[Invalid]), 0);
     assert_eq!(survived(&[Denied]), 5);
-    // A client library that keeps reconnecting also fails in other ways.
+    // Mix in outages: while access is denied, a client library that keeps reconnecting also fails
+    // in other ways.
     assert_eq!(survived(&[Denied, Outage]), 10);
     for failures in [&[Contended][..], &[Outage], &[Suspended], &[Denied, Contended]] {
         assert_eq!(survived(failures), 100, "{failures:?}");

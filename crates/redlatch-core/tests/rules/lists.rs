@@ -1,4 +1,5 @@
-//! R20: a client judges other lists of nodes by the holders that reject it.
+//! R20: a rejection identifies the holder's node list, and the client checks that list against its
+//! own.
 
 use std::time::Duration;
 

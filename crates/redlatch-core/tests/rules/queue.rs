@@ -7,8 +7,8 @@ use redlatch_core::{Cause, Command, Event, Op, QueuePosition, Reply, Retry};
 use crate::support::*;
 
 const SINCE: QueuePosition = QueuePosition::since_millis(1_700_000_000_000);
-/// The delays are long, so that an attempt that a notification triggers is not mistaken for an
-/// attempt that a timer triggers.
+/// The retry delays are long, so that the tests can tell whether a notification or a timer has
+/// triggered an attempt.
 const MIN_DELAY: Duration = millis(300);
 const MAX_DELAY: Duration = millis(800);
 
@@ -51,7 +51,8 @@ fn told(commands: &[Command]) -> Vec<(&'static str, u32)> {
     told
 }
 
-/// R18, R4: the releases of a lost attempt, which go to every node in any case, carry the position.
+/// R18, R4: a failed attempt sends a release to every node anyway, so these releases carry the
+/// queue position.
 #[test]
 fn a_lost_attempt_takes_its_place_in_every_queue() {
     let mut rig = acquiring(3, attempts(2));
@@ -72,7 +73,7 @@ fn without_a_place_nothing_is_queued() {
     assert_eq!(told(&rig.commands()), [("acquire", 1), ("leave", 1)]);
 }
 
-/// R18: only a lock that keeps waiting for another holder queues.
+/// R18: a lock joins the queues only if another client holds it and it keeps waiting.
 #[test]
 fn other_ends_of_an_attempt_leave_the_queues() {
     let grant_and_release: Step = |rig| {
@@ -84,7 +85,7 @@ fn other_ends_of_an_attempt_leave_the_queues() {
         ("quarantined", 2, |rig| rig.answers([0, 1], quarantined(50))),
         ("the last try", 1, |rig| rig.answers([0, 1], NO)),
         ("cancelled", 2, |rig| rig.release().unwrap()),
-        // R12: a holder has no position, and its release hands over.
+        // R12: a holder has no queue position. Its release hands the key over to the next waiter.
         ("released", 1, grant_and_release),
     ];
     for (name, count, end) in ends {
@@ -114,8 +115,8 @@ fn a_majority_of_calls_begins_an_attempt() {
     }
 }
 
-/// R18: the nodes may reserve the key for different waiters. Then the lock is free, and no waiter
-/// gets it until one waiter retries.
+/// R18: each node may reserve the key for a different waiter. The lock is then free, but no waiter
+/// is notified by a majority, so a waiter has to retry on its own.
 #[test]
 fn a_waiter_that_a_minority_notifies_tries_soon() {
     let soon = ms(320)..=ms(820);
@@ -144,7 +145,7 @@ fn a_waiter_queues_only_where_it_is_notified() {
     assert_eq!(queues.collect::<Vec<_>>(), ["leave", "queue", "leave"]);
 }
 
-/// R18: a driver that has just subscribed to a majority does not wait for the next attempt to join
+/// R18: when the driver has subscribed to a majority, the lock retries immediately in order to join
 /// the queues.
 #[test]
 fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
@@ -157,8 +158,8 @@ fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     assert_eq!(rig.commands(), [], "one node of three");
     rig.listen_to([0, 2]);
     assert_eq!(told(&rig.commands()), [("acquire", 2)]);
-    // Subscribing is not a notification: the attempt can fail like any other, and notifications
-    // count after it.
+    // Subscribing does not count as a notification. So if the attempt fails, like any other
+    // attempt, notifications still trigger the next one.
     rig.answers(0..2, NO);
     let queues = rig.commands().into_iter().map(|release| told(&[release])[0].0);
     assert_eq!(queues.collect::<Vec<_>>(), ["queue", "leave", "queue"]);
@@ -216,8 +217,8 @@ fn a_call_is_no_vote() {
     assert_eq!(rig.next_lease().token, token(2));
 }
 
-/// R18: a node that notifies after it has rejected this attempt reserves the key for the next
-/// attempt.
+/// R18: if a node rejects an attempt and then notifies the waiter, it has reserved the key for the
+/// waiter's next attempt.
 #[test]
 fn calls_that_follow_refusals_begin_the_next_attempt_at_once() {
     let mut rig = acquiring(3, attempts(9));
@@ -269,7 +270,8 @@ fn whoever_was_called_for_nothing_is_deaf_for_one_wait() {
     assert_eq!(told(&rig.commands()), [("acquire", 4)], "it hears again");
 }
 
-/// R18: the holder's release does not fix unresponsive or quarantined nodes.
+/// R18: a lock ignores notifications if its attempt failed because of unresponsive or quarantined
+/// nodes. The holder's release does not fix those nodes.
 #[test]
 fn whoever_lost_to_silence_is_deaf() {
     for reply in [UNKNOWN, quarantined(50)] {
@@ -284,7 +286,8 @@ fn whoever_lost_to_silence_is_deaf() {
     }
 }
 
-/// R18: a waiter that will be notified has no need to poll, but does not rely on the notification.
+/// R18: a waiter that is queued on a majority expects a notification, so it polls rarely. It still
+/// polls, in case the notification does not come.
 #[test]
 fn a_waiter_in_a_majority_of_queues_asks_seldom() {
     for (nodes, told) in (0..=5).map(|told| (5, told)).chain([(3, 3)]) {
@@ -301,8 +304,8 @@ fn a_waiter_in_a_majority_of_queues_asks_seldom() {
     }
 }
 
-/// R18: a queue that no waiter joins expires after a minute, so a waiter with longer delays renews
-/// its position.
+/// R18: a queue expires a minute after a waiter last joined it. So a waiter with longer retry
+/// delays retries early, to renew its position.
 #[test]
 fn a_waiter_asks_before_its_place_is_gone() {
     let patient = attempts(20).with_delays(MIN_DELAY, Duration::from_secs(600));
@@ -363,7 +366,8 @@ fn a_wait_that_ends_without_a_grant_leaves_every_queue() {
     assert!(rig.lock.is_idle());
 }
 
-/// R18, R7: a node that confirms the position after the wait has ended must still be sent a leave.
+/// R18, R7: if a node confirms the queue position after the wait has ended, the lock must still
+/// send it a release that leaves the queue.
 #[test]
 fn a_place_that_is_confirmed_too_late_is_left_all_the_same() {
     let mut rig = waiting(3);
@@ -380,7 +384,8 @@ fn a_place_that_is_confirmed_too_late_is_left_all_the_same() {
     assert!(rig.lock.is_idle());
 }
 
-/// R18, R6: the node may have run the two releases in either order, whichever reply comes first.
+/// R18, R6: one release joins the queue and a later one leaves it. The node may have run them in
+/// either order, regardless of the order of its replies.
 #[test]
 fn a_place_that_is_confirmed_after_its_waiter_has_left_is_left_again() {
     let endings: [(&str, Step); 4] = [
@@ -480,8 +485,8 @@ fn a_place_is_never_nothing() {
     assert!(QueuePosition::since_millis(5) < QueuePosition::since_millis(6));
 }
 
-/// R5, R18: if two clients have half of the nodes each, a client that waited for an unresponsive
-/// node would keep its half for that time.
+/// R5, R18: two clients may each have the key on half of the responsive nodes. A client that waited
+/// for an unresponsive node would block its half in the meantime.
 #[test]
 fn a_contended_attempt_does_not_wait_for_nodes_that_have_been_silent() {
     let mut rig = queuing(5, attempts(9));

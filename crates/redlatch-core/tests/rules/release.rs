@@ -30,7 +30,7 @@ fn a_release_drops_the_lease_before_its_first_command() {
     assert_eq!(released(&first), Some(token(1)));
 }
 
-/// R12: not even a majority that confirms the token restores the lease.
+/// R12: a released lease stays released, even if a majority then accepts an earlier extension.
 #[test]
 fn nothing_that_nodes_answer_undoes_a_release() {
     for reply in [YES, NO, UNKNOWN, quarantined(10)] {
@@ -46,7 +46,7 @@ fn nothing_that_nodes_answer_undoes_a_release() {
     }
 }
 
-/// R12, R4: whether or not the node is believed to have the key.
+/// R12, R4: the release goes to every node, whether or not the node is believed to have the key.
 #[test]
 fn a_release_goes_to_rejected_and_silent_nodes_too() {
     let mut rig = Rig::acquiring(config(5));
@@ -57,7 +57,7 @@ fn a_release_goes_to_rejected_and_silent_nodes_too() {
     rig.assert_releases(1, 0..5);
 }
 
-/// R12: "was not there" is as good as "is deleted".
+/// R12: a node confirms a release whether it has deleted the key or did not have the token.
 #[test]
 fn a_majority_that_is_free_of_the_token_confirms_the_release() {
     for replies in [[YES, YES], [YES, NO], [NO, NO]] {
@@ -165,7 +165,8 @@ fn an_answer_that_completes_the_majority_confirms_although_the_timer_is_due() {
     assert_eq!(rig.lock.poll_event(), Some(Event::Released(Released::Confirmed)));
 }
 
-/// R12: the last extension that may have been carried out counts.
+/// R12: the expiry is computed from the latest extension that was sent, because a node may have run
+/// it.
 #[test]
 fn an_unconfirmed_release_names_when_the_last_key_expires() {
     let mut rig = Rig::extending(config(3), 300);

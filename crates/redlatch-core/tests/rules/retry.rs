@@ -66,7 +66,7 @@ fn a_wait_bounds_the_retries() {
     assert!(rig.now() < ms(1_600));
 }
 
-/// R13: whichever is exhausted first.
+/// R13: retries end when either the wait or the attempts are used up.
 #[test]
 fn a_wait_and_attempts_bound_the_retries_together() {
     for (wait, count) in [(60_000, NonZeroU32::MIN), (5, NonZeroU32::MAX)] {
@@ -203,8 +203,8 @@ fn a_first_attempt_that_ends_in_time_grants_nothing_after_it() {
     }
 }
 
-/// R13: a rejection reports the key's remaining ttl, and the waiter does not retry before then. But
-/// holders mostly release early, so the waiter's own delay is the upper bound.
+/// R13: a rejection reports the key's remaining ttl, and the waiter retries after that time. But it
+/// never waits longer than its own backoff delay, because holders mostly release early.
 #[test]
 fn a_waiter_waits_until_a_majority_can_be_free() {
     let retry = attempts(2).with_delays(millis(10), millis(200));
@@ -234,7 +234,7 @@ fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
     let rejected = |remaining| Reply::Rejected { remaining: Some(remaining), fence: None };
     let stories: [(usize, &[Reply], Option<u64>); _] = [
         (1, &[no(70)], Some(70)),
-        // A wait that is a fraction of a millisecond too short would waste an attempt.
+        // Round up: a wait that is a fraction of a millisecond too short would waste an attempt.
         (1, &[rejected(Duration::from_nanos(2_000_001))], Some(3)),
         (3, &[no(70), no(30)], Some(70)),
         (5, &[no(90), no(30), no(60)], Some(90)),
@@ -244,7 +244,8 @@ fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
         (4, &[YES, no(20), no(80)], Some(80)),
         // A quarantined node reports a time as well.
         (5, &[quarantined(40), no(90), no(30)], Some(90)),
-        // A node that reported no time may be free at any time, or never: two of three are needed.
+        // A majority (such as two of three) has to report a time. A node that reports none may be
+        // free at any time, or never.
         (3, &[NO, no(30)], None),
         (5, &[UNKNOWN, no(90), no(30)], None),
     ];

@@ -1,8 +1,11 @@
 //! A sans-IO harness: a `Lock`, a clock that the test advances, and all of the lock's output.
 //!
-//! Each input is followed by a full drain, as is required of a driver. Each drain checks the
-//! invariants: a bounded number of commands, no lease whose release is handed out, and a due timeout
-//! while any output is undrained.
+//! After each input, the harness polls all of the lock's output, as a driver must. It then checks
+//! these invariants:
+//!
+//! - The number of commands is bounded.
+//! - The lock has no lease for a token whose release it has handed out.
+//! - The lock's timeout is due while any output has not been polled.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -103,7 +106,7 @@ pub(crate) type Replies<'a> = &'a [(usize, Reply)];
 /// Something that happens to a lock under test.
 pub(crate) type Step = fn(&mut Rig);
 
-/// A lock under test. A copy is a fork of the story.
+/// A lock under test. Clone it to try several continuations from the same state.
 #[derive(Clone)]
 pub(crate) struct Rig {
     pub(crate) lock: Lock,
@@ -124,7 +127,7 @@ impl Rig {
         Self::of(Lock::new(config), Instant::ZERO)
     }
 
-    /// `lock`, whose first outputs are drained at `now`.
+    /// Wraps `lock`, and polls its pending output at `now`.
     pub(crate) fn of(lock: Lock, now: Instant) -> Self {
         let (handed_out, events) = (Vec::new(), VecDeque::new());
         let mut rig = Self { lock, now, latest: now, handed_out, seen: 0, events };
@@ -139,7 +142,7 @@ impl Rig {
         rig
     }
 
-    /// A lock on `nodes` nodes that all of them granted, without a fence, at 0 ms.
+    /// A lock that every node has granted, without a fence, at 0 ms.
     pub(crate) fn held(config: Config) -> Self {
         let mut rig = Self::acquiring(config);
         rig.answers(0..config.quorum().nodes().len(), YES);

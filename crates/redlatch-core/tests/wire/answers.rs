@@ -73,14 +73,14 @@ fn scripts_answer_arrays() {
     }
 }
 
-/// R5: the reply to one command is unknown for the other commands, and scripts always reply with an
-/// array.
+/// R5: a value that is a valid reply to one command decodes as `Unknown` for the other commands.
+/// Scripts always reply with an array.
 #[test]
 fn plain_commands_answer_ok_nothing_or_a_count() {
     let values = [Bytes(b"OK"), Nil, Int(1), Int(0), Array(&[Int(1)]), Array(&[Int(0)])];
     let rejection = [Int(0), Int(250), Int(0), NOW];
     let longer = [&[Int(1), Int(0)][..], &[Int(1), Int(9)], &rejection, &[Int(2), Int(800)]];
-    // The indexes of each command's acceptance and rejection among the values.
+    // For each command, the indexes in `values` of its acceptance and its rejection.
     let (set, delete, script) = (0..2, 2..4, 4..6);
     for (compare, op, places) in [
         (Compare::Script, acquire(), &set),

@@ -93,7 +93,8 @@ fn a_release_says_how_its_client_waits() {
     for (waiting, script, arguments) in [
         (Waiting::Polls(6_000), "RELEASE", "p6000/1700"),
         (Waiting::Polls(0), "RELEASE", "p1/1700"),
-        // Released scripts read only the last argument.
+        // Repeat the position: the scripts of earlier Redlatch versions read only the last
+        // argument.
         (Waiting::Listens(250), "RELEASE", "l250/1700 1700"),
         (Waiting::Outside(250), "RELEASE", "o250/1700"),
         (Waiting::Leaves, "RELEASE", "x1/1700"),
@@ -148,11 +149,11 @@ fn scripts_take_their_arguments_in_order() {
         check(two, usual, op, &format!("RELEASE_SEVERAL 4 {{o}}:a {{o}}:b {queues} TOKEN 2"));
         check(&[b"a}b"], usual, op, "RELEASE 1 a}b TOKEN 1");
     }
-    // The queue key of `{b}` would collide with the queue key of `b`.
+    // `{b}` has no queue, because its queue key would collide with the queue key of `b`.
     check(&[b"{b}"], usual, release_queued(), "RELEASE 1 {b} TOKEN 1");
 }
 
-/// Checks both forms, because a plain command has only one form.
+/// Checks both `Form`s: a plain command is not a script, so it must be the same in both.
 #[test]
 fn the_plain_dialect_uses_the_best_command_there_is() {
     let set = "SET r TOKEN NX PX 30000";
@@ -174,8 +175,8 @@ fn the_plain_dialect_uses_the_best_command_there_is() {
     }
 }
 
-/// R18: a waiter polls if its own reservation would block it, or only some of its keys would be
-/// reserved.
+/// R18: a waiter polls instead of queuing in the plain dialect, where its own reservation would
+/// block it. So does a waiter for several keys, because only some of them would be reserved.
 #[test]
 fn waiters_of_one_key_with_scripts_can_queue_and_no_others() {
     for names in [&[b"r".as_slice()][..], &[b"{o}:a"], &[b"{"]] {
@@ -391,7 +392,7 @@ fn what_is_no_token_is_rejected() {
     }
 }
 
-/// A token is a capability.
+/// Anyone who knows a token can release the lock, so `Debug` must not show it.
 #[test]
 fn debug_output_hides_the_token() {
     for op in OPS.map(|op| op()) {

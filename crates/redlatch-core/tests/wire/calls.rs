@@ -36,7 +36,7 @@ fn a_call_finds_the_way_that_a_node_allows_and_remembers_it() {
     let (later, earlier) = (RELEASE_7A7DF3D, RELEASE_45A02A2.sha1);
     for (first, allowed, loaded, tries, next) in [
         (ScriptCall::HASH, BOTH, &[RELEASE.sha1][..], 1, hash),
-        // The node keeps the script that it was sent.
+        // After one `EVAL` the node has cached the script, so the next call uses `EVALSHA` again.
         (ScriptCall::HASH, BOTH, &[], 2, hash),
         (ScriptCall::HASH, &["EVAL"], &[], 2, text),
         (ScriptCall::HASH, &["EVALSHA"], &[earlier, later], 5, ["EVALSHA", later]),

@@ -69,8 +69,8 @@ fn slots_are_those_of_redis_cluster() {
     }
 }
 
-/// Otherwise a lock could collide with the library's own keys, such as a fence key or the guard's
-/// marker.
+/// These names are reserved, so that a lock cannot collide with the library's own keys, such as a
+/// fence key or the restart guard's marker.
 #[test]
 fn names_of_the_library_s_own_keys_are_rejected() {
     for name in ["redlatch:run_id", "redlatch:quarantine", "redlatch:fence:{report}"] {
