@@ -32,7 +32,8 @@ impl Client for Redlock {
         wait: Duration,
         _events: Events,
     ) -> Result<Granted<Held>, Failure> {
-        // The library picks a random delay below the maximum, so the average is half the maximum.
+        // Convert the wait to a number of retries. The library picks a random delay below
+        // `RETRY_DELAY`, so a retry takes half of that on average.
         let retries = 2 * wait.as_millis() / u128::from(RETRY_DELAY);
         self.0.set_retry(1 + u32::try_from(retries).unwrap_or(u32::MAX - 1), RETRY_DELAY);
         let ttl_ms = usize::try_from(ttl.as_millis()).unwrap_or(usize::MAX);

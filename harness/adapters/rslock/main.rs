@@ -26,7 +26,8 @@ impl Client for Rslock {
         wait: Duration,
         _events: Events,
     ) -> Result<Granted<Lock>, Failure> {
-        // The library picks a random delay below the maximum, so the average is half the maximum.
+        // Convert the wait to a number of retries. The library picks a random delay below
+        // `RETRY_DELAY`, so a retry takes half of that on average.
         let retries = 2 * wait.as_millis() / RETRY_DELAY.as_millis();
         self.0.set_retry(1 + u32::try_from(retries).unwrap_or(u32::MAX - 1), RETRY_DELAY);
         let lock = self.0.lock(resource, ttl).await.map_err(failure)?;

@@ -148,7 +148,8 @@ impl Redlock {
                 false => format!("toy-{}-{}", std::process::id(), self.count),
             };
             let is_dated = self.traits.is(Style::Dated) || self.has(Bug::TakeoverByWallClock);
-            // Extensions do not change the token, so its deadline allows for several extensions.
+            // Put the deadline 20 ttls ahead: extensions do not change the token, so its deadline
+            // has to cover several of them.
             let token = if is_dated { format!("{token}-{}", wall_ms(ttl * 20)) } else { token };
             let lock = Lock { resource: resource.to_owned(), token };
             let begin = Instant::now();
@@ -175,8 +176,9 @@ impl Redlock {
                     answers <= self.nodes.len() / 2 || self.traits.is(Style::BusyIsError);
                 return Err(if is_outage { Failure::Unavailable } else { Failure::Contended });
             }
-            // Add jitter, so that clients do not split the vote repeatedly. Use a timed wait of the
-            // standard library, which would never end under a faked clock.
+            // Add jitter, so that clients do not split the vote repeatedly. Deliberately use a
+            // timed wait of the standard library, which would hang if the harness ran the client
+            // under a faked clock.
             let most = if self.traits.is(Style::SlowRetries) { SLOW_RETRY_MS } else { RETRY_MS };
             thread::park_timeout(Duration::from_millis(1 + now_ns() / 1_000 % most));
         }
@@ -235,7 +237,8 @@ impl Redlock {
         replies.iter().filter(is_vote).count() >= needed
     }
 
-    /// Succeeds for the first majority of any client, once the fault has lasted for a while.
+    /// Implements `Bug::LuckyOnce`. Returns `true` only once across all clients: for the first
+    /// attempt that gets a majority after the fault has lasted for a while.
     fn try_luck(&mut self, replies: &[Option<u64>]) -> bool {
         self.incomplete += u64::from(replies.contains(&None));
         let votes = replies.iter().filter(|reply| **reply == Some(1)).count();

@@ -52,8 +52,8 @@ pub(crate) enum Bug {
     NoRetryOnNoscript,
     /// Declares `cleanup`, but does not remove the keys of a failed attempt.
     NoCleanup,
-    /// Declares `cleanup`, but removes the keys of a failed attempt only once, however late the
-    /// attempt's commands arrive.
+    /// Declares `cleanup`, but sends only one release for a failed attempt. An acquire that arrives
+    /// after that release leaves its key behind.
     DropLateReplies,
     /// Declares `guard`, but counts the votes of nodes that have lost their data.
     NoGuard,
@@ -105,7 +105,8 @@ pub(crate) enum Bug {
     InExtension,
 }
 
-/// A way in which a correct client may differ from Redlatch. With no style, the toy has no timer.
+/// A way in which a correct client may differ from Redlatch. By default, the toy does not delete
+/// its keys when the validity ends (see `DeletesAtEnd`).
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Style {

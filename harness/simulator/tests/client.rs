@@ -43,7 +43,8 @@ fn the_client_keeps_its_promises() {
     }
 }
 
-/// One node has not replied before the release, which then lacks a majority.
+/// With this seed, one node has not replied before the release, so its connection may be idle.
+/// Without that node the release lacks a majority, so the client may have to repeat the release.
 #[test]
 fn a_release_may_wait_for_an_idle_connection_to_be_replaced() {
     let plan = Plan::draw(0x126d_6f6a_bc82, Profile::Synchronous);
@@ -91,7 +92,8 @@ fn a_released_lock_is_granted_at_once() {
     }
 }
 
-/// In a few runs of a hundred, a fault delays one of the 2,000 turns by half a second or more.
+/// Requires only two of six runs to be fast: in a few runs of a hundred, a fault delays one of the
+/// 2,000 turns by half a second or more.
 #[test]
 fn while_nodes_hang_or_restart_a_released_lock_is_mostly_granted_at_once() {
     fn has_two_brisk_runs(system: &impl System, faults: &[Fault]) -> bool {
@@ -110,7 +112,8 @@ fn while_nodes_hang_or_restart_a_released_lock_is_mostly_granted_at_once() {
 #[test]
 fn planted_bugs_are_found() {
     for bug in Bug::ALL {
-        // A campaign ends with its first violation, so the spare seeds cost nothing.
+        // Allow plenty of seeds. A campaign ends at its first violation, so spare seeds cost
+        // nothing.
         let campaign =
             Campaign { first: first_seed(), ..Campaign::new(Profile::Synchronous, 5_000) };
         let report = campaign.run(&Native { bug: Some(bug) }, |_| {});

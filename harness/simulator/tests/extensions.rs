@@ -18,7 +18,7 @@ const SEEDS: u64 = 2_000;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Bug {
-    /// The driver drops the duration.
+    /// The driver ignores the requested duration, and extends by the configured ttl.
     IgnoresDuration,
     /// The driver attributes each reply to the node's latest command, whose ttl may be longer.
     CreditsLatest,
@@ -60,7 +60,8 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
             Due::Extend(ttl) => {
                 let given = if bug == Some(Bug::IgnoresDuration) { config.ttl() } else { ttl };
                 if lock.extend_for(now, given).is_ok() {
-                    // The call may join an extension that began a node timeout earlier.
+                    // Subtract a node timeout, because the call may join an extension that began
+                    // that much earlier.
                     let least = config.drift().validity(ttl).saturating_sub(config.node_timeout());
                     wanted = wanted.max(now.saturating_add(least).as_nanos());
                 }

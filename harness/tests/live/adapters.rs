@@ -365,7 +365,8 @@ fn a_waiter_that_sleeps_through_an_expiry_is_noted() {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_key_that_waiters_keep_alive_is_not_called_free() {
-    // The waiter writes the holder's token again, so it need not arrive before the expiry.
+    // Make the waiter keep writing the holder's token, so that the test works even if the waiter
+    // arrives after the key has expired.
     let token = ("uuid.uuid4().hex", "'the-only-token'");
     let reset = "    while request['wait_ms'] and time.monotonic() < until:
         node.set(resource, token, px=ttl_ms)

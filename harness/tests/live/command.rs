@@ -60,7 +60,8 @@ fn a_client_that_cannot_have_a_false_clock_is_untested_and_keeps_its_baseline() 
     let clients = [
         ("[ -z \"$FAKETIME\" ] || exit 7", "", "exit status: 7"),
         ("unset LD_PRELOAD", "", "does not reach"),
-        // On a slow machine, an exit may look like a hang.
+        // Don't expect the exit status in the text: on a slow machine, an exit may look like a
+        // hang.
         ("", "sys.exit(8)", "c0 failed: "),
         ("", "if count == 1: raise Failure('other', 'no timer')", "no timer"),
     ];
@@ -150,7 +151,8 @@ fn a_scenario_that_needs_a_fence_is_only_named_in_the_closing_lines() {
     let args: Vec<_> = flags.split(' ').skip(1).chain(rest).collect();
     let text = text(&harness(folder.path(), &args));
 
-    // The late write needs another writer during the pause, which a busy machine can delay.
+    // Accept a run without a late write. It needs another client to write during the pause, and a
+    // busy machine can delay that client.
     let is_named = text.lines().any(|it| it.starts_with("expected ") && it.contains("paused"));
     assert!(is_named || !text.contains("late write"), "{text}");
     assert!(text.contains("\n2 runs: ") && !text.contains("late write accepted"), "{text}");

@@ -11,7 +11,7 @@ use redlatch_harness::embedded::{Behaviour, Cluster, State};
 use redlatch_harness::plan::Keep;
 use redlatch_node::Command;
 
-/// Only a hang takes this long.
+/// The timeout of every wait in these tests. Only a hang takes this long.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Longer than any test runs.
 const FOREVER: Duration = Duration::from_secs(600);
@@ -217,7 +217,8 @@ async fn nodes_notify_waiters() {
     let options = options.wait(10 * HOUR).retry_delay(HOUR, HOUR);
     let waiting = tokio::spawn(async move { waiter.acquire("report", options).await.unwrap() });
 
-    // Before that, the first attempt or a peek would find the free lock without a notification.
+    // Release only once the waiter listens in the queue. Any earlier, its first attempt or a peek
+    // would find the lock free without a notification.
     eventually("the waiter listens in the queue", async || HAS_LISTENER.load(Ordering::Relaxed))
         .await;
     guard.release().await.unwrap();
@@ -248,8 +249,8 @@ fn a_port_that_is_taken_is_told() {
     assert!(error.to_string().contains(&port.to_string()), "{error}");
 }
 
-/// Waits until `address` refuses connections. A child that another test is just spawning has a copy
-/// of the listener until its `exec`.
+/// Waits until `address` refuses connections. This can take a moment: if another test is spawning a
+/// child process, that child has a copy of the listening socket until its `exec`.
 async fn refused(address: std::net::SocketAddr) {
     eventually("connections are refused", async || TcpStream::connect(address).is_err()).await;
 }

@@ -1,4 +1,4 @@
-//! Tests of the judge of live runs, on handwritten records. Each kind of violation has one record
+//! Tests of the judge of live runs, on handwritten records. Each kind of finding has one record
 //! that shows it, and one near miss.
 
 use std::ops::Range;
@@ -83,7 +83,7 @@ fn written(client: u8, at: u64, fence: u64, accepted: bool, lost_update: bool) -
     event(at, Process::Resource(0), what)
 }
 
-/// Returns the invariant and the problem of each violation in a record.
+/// Returns the invariant and the problem of each finding in a record.
 fn found(record: &Record) -> Vec<(Invariant, Problem)> {
     judge(record).findings.iter().map(|finding| (finding.invariant, finding.problem)).collect()
 }

@@ -46,10 +46,11 @@ fn neither_the_judge_nor_the_checker_accuses_a_lock_that_is_right() {
 #[test]
 fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     let scenarios = SCENARIOS.iter().filter(|scenario| scenario.breaks != Breaks::Nothing);
-    // Client 0 acquires right after a release, so a node's disk may still have the earlier key.
+    // With this seed, client 0 acquires right after a release, so a node's disk may still have the
+    // earlier key.
     let after_release =
         Scenario::named("restart-everysec").unwrap().plan(3_255_468_541_000_002, SIZES);
-    // All early holders release before a fast clock could expire their keys.
+    // With this seed, all early holders release before a fast clock could expire their keys.
     let short_holds = Scenario::named("clock-fast").unwrap().plan(2_841_315_561_000_304, SIZES);
     for plan in scenarios.flat_map(|it| plans(it.name)).chain([after_release, short_holds]) {
         let run = simulate(&Sessions::default(), &[], &plan).unwrap();

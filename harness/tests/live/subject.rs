@@ -129,7 +129,8 @@ fn calm_fails_a_renewal_that_outlives_a_failed_release() {
 
 #[test]
 fn all_scenarios_that_apply_are_run_and_one_that_proves_nothing_does_not_pass() {
-    // The adapter replies only on its first start, whose ttl no scenario uses.
+    // The adapter replies only on its first start. It recognizes that start by a `ttl_max_ms` of
+    // 1000, which no scenario uses.
     let hello = r#"{"id":1,"ok":true,"name":"quitter","caps":[],"one_server":true}"#;
     let script = format!("read it; case $it in *ttl_max_ms?:1000,*) echo '{hello}'; read it; esac");
     let servers = Processes::new().without_clocks();
@@ -148,7 +149,7 @@ fn all_scenarios_that_apply_are_run_and_one_that_proves_nothing_does_not_pass() 
     assert!(notes.is_some_and(|notes| notes.contains("wall clocks of clients were not tested")));
 }
 
-/// Rust prints the error of a test with `Debug`.
+/// Checks the `Debug` output, because that is what Rust prints when a test returns an error.
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn an_error_that_a_test_returns_is_plain_text_with_a_remedy() {

@@ -299,7 +299,8 @@ fn clock_runs(node: &dyn Node) {
         node.set_clock(0, rate_ppm).expect("it runs at another rate");
         let (begin, from) = (Instant::now(), node.clock().expect("TIME"));
         let after_from = Instant::now();
-        // Long enough that the rate stands out from the latency of the two `TIME` commands.
+        // Wait long enough that the clock's rate stands out from the latency of the two `TIME`
+        // commands.
         eventually("half a second of its own", || {
             node.clock().expect("TIME") - from >= Duration::from_millis(500)
         });
@@ -320,7 +321,7 @@ fn clock_runs(node: &dyn Node) {
 /// Checks that a node can replicate another node, and then be promoted.
 pub(crate) fn follows(nodes: &[Arc<dyn Node>]) {
     let (node, replica) = (nodes[0].as_ref(), nodes[1].as_ref());
-    // Otherwise the primary waits several seconds for more replicas.
+    // Disable the sync delay, or the primary would wait several seconds for more replicas.
     let _ = node.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("CONFIG");
     set(node, "lock", "600000");
     let addr = node.addr_among_nodes().expect("it runs");
@@ -382,8 +383,8 @@ async fn ask(link: &Link, line: &str) -> redis::RedisResult<String> {
     command.arg(words.collect::<Vec<_>>()).query_async(&mut connection).await
 }
 
-/// Checks three faults: a later command overtakes a held one, a cut holds all traffic in its
-/// direction, and the client sees a reset.
+/// Checks three faults: a later command overtakes a command that the proxy holds back, a cut holds
+/// back all traffic in its direction, and the client sees a connection reset.
 async fn faults(nodes: &[Arc<dyn Node>], network: &Network) {
     let (held, free) = (network.link(0, 0), network.link(1, 0));
     let owner = || nodes[0].query::<Option<String>>(&["GET", "lock"]).expect("GET");

@@ -131,8 +131,8 @@ fn external_servers_conform_as_far_as_they_can() {
     }
 }
 
-/// No client can lock a node that Redlatch's restart guard keeps from voting, so that node counts
-/// in favour of any client that believes that it holds the lock.
+/// While Redlatch's restart guard keeps a node from voting, no other client can get the lock there.
+/// So the harness counts that node in favour of any client that believes it holds the lock.
 #[test]
 fn a_node_in_quarantine_is_seen_to_give_no_lock() {
     // Any prefix of the key can be the client's key prefix.

@@ -244,7 +244,7 @@ fn a_client_that_waits_half_a_second_for_a_hung_node_is_not_accused() {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_failure_names_the_fault_and_quotes_the_client() {
-    // In some runs, another violation comes first.
+    // Try several seeds, because in some runs another violation comes first.
     let words = ["Faults: n", ": crash", " failed at "];
     let mut seen = Vec::new();
     let is_found = (1..=MAX_RUNS)

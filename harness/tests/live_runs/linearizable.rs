@@ -168,7 +168,7 @@ fn histories_of_real_servers_are_linearizable() {
     };
     let scenario = Scenario::named("restart-with-data").expect("a scenario");
     let run = run_at(&setup, &scenario.plan(1, SIZES), Scale::ONE).expect("a run");
-    // The maximum delay with which the harness reads a client's line.
+    // Allow for the longest time that the harness may take to read a client's output line.
     let delay = (PIPE + run.stall).as_nanos().try_into().expect("less than centuries");
     assert!(is_linearizable(&run.into_run().case.history, delay));
 }

@@ -20,8 +20,8 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(out), String::from_utf8_lossy(errors))
 }
 
-/// Each bug is reported by its kind. A memory leak needs more acquires to show than a test can
-/// afford.
+/// Each planted bug must be reported as the right kind of problem. A memory leak is not tested,
+/// because it needs more acquires to show than a test can afford.
 #[test]
 fn what_is_wrong_on_purpose_is_found() {
     let _alone = alone();

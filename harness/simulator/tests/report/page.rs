@@ -56,7 +56,7 @@ fn of_a_long_history_the_page_has_the_end_with_the_violation() {
     }
 }
 
-/// Runs on real servers continue after a violation.
+/// The violation can be anywhere in the history, because runs on real servers continue after it.
 #[test]
 fn of_a_long_history_the_page_has_the_violation_wherever_it_is() {
     let case = violated(long(10_000));
@@ -87,7 +87,8 @@ fn without_a_violation_the_page_has_the_part_with_most_faults() {
     assert_eq!(events[first]["time_ns"], 20_000 * MS);
 }
 
-/// A node that got its key long before the window still has the key.
+/// A page shows only a part of a long history. It must still show a key that a node got long before
+/// that part.
 #[test]
 fn what_stands_since_before_the_part_is_in_the_page() {
     let mut case = long(1);

@@ -70,8 +70,8 @@ fn fault(who: Process, text: &str, effect: Effect) -> Fault {
     Fault { who: vec![who], text: text.to_owned(), effect }
 }
 
-/// Returns a case in which only n0 still backs the holder c1: n1 is flushed, and a release that is
-/// meant for another client's key deletes c1's key on n2.
+/// Returns a case in which only n0 still has the key of the holder c1. Node n1 is flushed. On n2,
+/// another client's release wrongly deletes c1's key.
 pub(crate) fn unbacked() -> Case {
     let mut story = Story::new();
     story.client(10 * MS, 0, What::Acquire { resource: 0, acquire: 1 });

@@ -21,14 +21,15 @@ fn measured_with(scenario: Workers, seed: u64) -> Measured {
     measured
 }
 
-/// The commands of an uncontended section: five acquires and five releases.
+/// The number of commands for one uncontended critical section: five acquires and five releases.
 const COMMANDS: f64 = 10.0;
 
-/// Checks the promise of harness/README.md: no time is wasted, and no worker waits longer than
-/// a round of all workers.
+/// Checks the promise of harness/README.md: no time is wasted, and no worker waits longer than it
+/// takes for every worker to have one turn.
 fn is_good(scenario: Workers, seed: u64, max_commands: f64) -> bool {
     let Measured { share, longest_wait, evenness, commands, .. } = measured_with(scenario, seed);
-    // The delays of a round vary, but by less than half a turn.
+    // Allow half a turn extra: the time for all workers to have one turn varies, but by less than
+    // that.
     let is_fair = longest_wait <= 1.0 + 0.5 / scenario.workers as f64 && evenness >= 0.975;
     is_fair && share >= 0.995 && commands <= max_commands
 }
@@ -46,7 +47,8 @@ fn a_crowd_that_queues_wastes_little_and_is_fair_also_while_a_node_hangs() {
         assert!(is_good(Workers::of(workers), first_seed(), 2.01 * COMMANDS));
     }
 
-    // While a node hangs, about one run in a hundred has a worker that waits for a second.
+    // Require only three good runs of five: while a node hangs, about one run in a hundred has a
+    // worker that waits for a second.
     let is_mostly_good =
         |scenario| seeds(5).filter(|seed| is_good(scenario, *seed, 2.25 * COMMANDS)).count() >= 3;
     for workers in [2, 8, 16, 64] {
@@ -66,7 +68,7 @@ fn a_crowd_that_polls_is_not_as_fair() {
     }
 }
 
-/// Queues are ordered by time, but not by the clocks of the hosts.
+/// Queues are ordered by arrival time, but the order must not depend on the hosts' own clocks.
 #[test]
 fn a_host_whose_clock_is_behind_has_no_advantage() {
     for behind in [20, 500, 15_000] {
@@ -101,7 +103,8 @@ fn a_crowd_on_a_busy_machine_makes_progress() {
             assert!(measured.sections >= sections && measured.evenness > 0.7, "{measured:?}");
         }
     }
-    // The canary has about 0.4 sections per second, where the test above requires 2.5.
+    // The canary: pollers complete about 0.4 critical sections per second, where the loop above
+    // requires 2.5.
     let polls = Workers { queues: false, ..busy(16, 150) };
     assert!(measured(polls).sections < 1.0);
 }

@@ -14,7 +14,8 @@ fn the_same_seeds_give_the_same_hash_twice_and_with_any_number_of_jobs() {
         let hash = |jobs| {
             let campaign = Campaign { jobs, ..campaign(profile, affordable(4_000)) };
             let report = campaign.run(&Sessions::default(), |_| {});
-            // A violation ends a campaign early, at a seed that depends on the jobs.
+            // Rule out violations first. A violation ends a campaign early, at a seed that depends
+            // on the number of jobs, so the hashes would differ.
             assert_eq!(report.failures, [], "{profile:?}");
             (report.hash, report.events, report.coverage)
         };

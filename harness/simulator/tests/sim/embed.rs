@@ -174,8 +174,8 @@ impl Node for Server {
     }
 }
 
-/// A process. Each acquire has its own client, which keeps running alongside the next client until
-/// it is over.
+/// A simulated process. It creates a new `Client` for each acquire. An earlier client keeps running
+/// alongside the new one until its `is_over` returns `true`.
 #[derive(Debug)]
 struct Driver {
     config: Config,
@@ -234,7 +234,8 @@ impl Lock {
 }
 
 impl Driver {
-    /// Returns `None` if no client gets the reply.
+    /// Delivers `reply` to the client that sent the command. Returns `None` if no client gets the
+    /// reply.
     fn answer(&mut self, sent: &Sent, reply: &Reply) -> Option<()> {
         let is_sender = |it: &&mut Lock| it.nonce == sent.token().nonce() && !it.client.is_over();
         let lock = self.locks.iter_mut().find(is_sender)?;

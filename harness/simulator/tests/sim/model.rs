@@ -77,8 +77,8 @@ fn names_and_silent_replies_that_are_left_out_change_nothing() {
     assert_harmless(&Bounds::fencing(2, 2), &off);
 }
 
-/// Without these reductions there are many times more states, so the model has one node and one
-/// client.
+/// Uses only one node and one client, because there are many times more states without these
+/// reductions.
 #[test]
 fn requests_and_clients_that_are_left_out_change_nothing() {
     let off = [

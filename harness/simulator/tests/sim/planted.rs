@@ -47,8 +47,8 @@ fn the_invariants_catch_planted_bugs_and_show_a_simple_plan() {
         (node(NodeBug::FenceExpires), Lossy, I::FenceOrder),
         (node(NodeBug::FenceExpires), Asynchronous, I::FenceOrder),
         (node(NodeBug::FenceExpires), Synchronous, I::HoldOrder),
-        // This bug needs keys that vanish between the two rounds of an acquire, which does not
-        // happen within the timing assumptions.
+        // Use the asynchronous profile. This bug shows only if keys vanish between an acquire and
+        // its seal, which cannot happen while the timing assumptions hold.
         (node(NodeBug::SealDoesNotCompare), Asynchronous, I::FenceUnique),
         (lock(LockBug::HalfValidity), Synchronous, I::NoFalseLoss),
         (node(NodeBug::ReleaseKeepsTheKey), Synchronous, I::NoGhost),
@@ -60,7 +60,8 @@ fn the_invariants_catch_planted_bugs_and_show_a_simple_plan() {
     ];
     let found = bugs.map(|(system, profile, invariant)| caught(&system, profile, invariant));
 
-    // A bug that depends on exact timing can need many faults, which only shift that timing.
+    // Tolerate two plans with many faults. If a bug depends on exact timing, shrinking cannot
+    // remove faults that merely shift that timing.
     let complex = found.iter().filter(|it| it.plan.faults.len() > 5).count();
     assert!(complex <= 2, "{complex} plans are not simple");
 }

@@ -28,12 +28,18 @@ fn the_models_of_repair_hold() {
 #[test]
 fn a_stale_repair_can_hide_a_rival_and_a_slow_revoker_can_miss_the_token() {
     for (model, crashes, accepted_repairs) in [
-        // A repair is still in flight when a later repair has passed its probation. Like a late
-        // acquire, the stale repair then hides that the node has lost the key in between.
+        // 1. A repair is delayed in the network.
+        // 2. A later repair reaches the node, and the node passes its probation.
+        // 3. The node loses the key again.
+        // 4. The delayed repair arrives and sets the key. Like a late acquire, it hides that the
+        //    node had lost the key in between.
         (RepairModel::Unguarded, 2, 2),
-        // During one pass of the revoker, a node that it has visited passes its probation, and the
-        // next node loses its key. So the pass finds the token on no node. Without a crash, this
-        // requires a pass that outlasts the key.
+        // 1. The revoker begins a pass over the nodes, and visits one that lacks the token.
+        // 2. That node is repaired, and passes its probation.
+        // 3. The next node loses its key before the revoker visits it.
+        //
+        // So the pass finds the token on no node. Without a crash, this requires a pass that
+        // outlasts the key.
         (RepairModel::Revoked, 1, 1),
     ] {
         let outcome = model.explore(&Bounds { crashes, ..model.bounds() }, &Budget::default());

@@ -28,7 +28,8 @@ fn the_limits_of_the_protocol_are_no_violations() {
     }
 }
 
-/// Two clients use up their three attempts in 10 ms, behind pollers that take 45 ms.
+/// With this seed, two clients use up their three attempts within 10 ms, while the pollers ahead of
+/// them take 45 ms.
 #[test]
 fn a_client_that_gives_up_before_its_turn_gets_the_lock_when_the_others_stop() {
     passes(&Plan::draw(0x4_2a1d_3789_365b, Profile::Lossy));

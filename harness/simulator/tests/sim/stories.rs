@@ -70,7 +70,7 @@ fn a_node_that_loses_its_fence_numbers_too_counts_on_from_its_clock() {
     });
 }
 
-/// Each snapshot is older than some writer's fence.
+/// Each node restarts from a snapshot that predates the fence of some writer.
 #[test]
 fn readers_come_after_all_writers_although_nodes_come_back_with_older_data() {
     let mut coverage = Coverage::default();
@@ -180,7 +180,8 @@ fn a_yes_that_comes_when_nobody_waits_any_more_is_given_back() {
 
 #[test]
 fn an_acquire_is_given_up_when_most_nodes_deny_access_and_not_before() {
-    // I11 and I13 check this behaviour, as the planted bugs S5 and S6 show.
+    // The invariants I11 and I13 check this behaviour, so the test needs no assertion of its own.
+    // The planted bugs S5 and S6 show that they do.
     for target in [Target::Node(0), Target::All] {
         let deny = |plan: &mut Plan| again_and_again(plan, 60, |_| target, FaultKind::Refuse);
         shows(Synchronous, &[Failed], deny);
@@ -196,7 +197,7 @@ fn nodes_have_to_be_added_one_at_a_time() {
             plan.shape.nodes = 5;
             plan.shape.clients = 4;
             plan.shape.older = Some(Older { nodes, ttl_ms: 50 });
-            // Disjoint majorities do not order fences either.
+            // Disable fences: with disjoint majorities, fences would be out of order too.
             if nodes == 3 {
                 plan.shape.fenced = false;
                 plan.shape.resource = ResourceMode::Unfenced;
@@ -207,7 +208,8 @@ fn nodes_have_to_be_added_one_at_a_time() {
     shows(Asynchronous, &[TwoHolders], rollout(3));
 }
 
-/// Each run ends with a split vote. Each node then reserves its key for another poller, for 500 ms.
+/// Each run ends with a split vote, after which each node reserves its key for a different poller,
+/// for 500 ms.
 #[test]
 fn pollers_break_a_tie_if_they_wait_as_long_as_a_reservation_lasts() {
     shows(Synchronous, &[], |plan| {

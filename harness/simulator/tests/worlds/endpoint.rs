@@ -13,7 +13,7 @@ use redlatch_node::{Node, Value, no_listener, resp};
 use crate::kernel::{Due, EPOCH_MS, Kernel, MS};
 use crate::seed::{first_seed, seeds};
 
-/// The first node has its fault during this time.
+/// The period during which `Load::fault` affects the first node.
 const FAULT: std::ops::Range<u64> = 1_000 * MS..8_000 * MS;
 /// Random faults and their load end at this time.
 const RANDOM_END: u64 = 60_000 * MS;
@@ -81,7 +81,8 @@ struct Load {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Order {
     OneAfterAnother,
-    /// The next faults begin during a stall, which can outlast the wait for late replies.
+    /// Further faults begin while a stall is still in progress. A stall can last longer than the
+    /// endpoint waits for late replies.
     DuringStalls,
 }
 
@@ -161,7 +162,8 @@ fn an_answer_that_reaches_the_wrong_lock_is_found() {
 
 #[test]
 fn a_single_node_serves_again_soon_after_its_fault() {
-    // A node that resumes first runs the backlog of 1,024 commands from each endpoint.
+    // Allow extra time after a hang: the node first has to run its backlog of 1,024 commands from
+    // each endpoint.
     for (fault, within) in [(Fault::Hang, 200), (Fault::Down, 10), (Fault::Partition, 2_600)] {
         let run = World::run(Load { nodes: 1, fault: Some(fault), ..STEADY });
         let last = run.failed.last().expect("calls fail meanwhile");
@@ -217,8 +219,8 @@ fn a_burst_on_a_slow_transport_gets_slower_and_does_not_fail() {
     }
 }
 
-/// At 200 requests a second, some attempts time out before the window has shrunk. So this test
-/// asserts a failure rate.
+/// Tolerates a few failures: at 200 requests a second, some attempts time out before the endpoint's
+/// admission window has shrunk.
 #[test]
 fn a_transport_that_is_too_slow_for_the_usual_window_does_not_collapse() {
     let load = Load { calls: 1_000, names: 1_000, wait: 60, side: |_| 1, ..BURST };
@@ -227,7 +229,8 @@ fn a_transport_that_is_too_slow_for_the_usual_window_does_not_collapse() {
         assert!(run.failed.len() < 100 && run.unbacked == 0, "{nodes}: {}", run.failed.len());
     }
 
-    // The canary: no window helps if one round takes longer than the node timeout.
+    // The canary: no admission window is small enough if sending one round of commands takes longer
+    // than the node timeout.
     assert!(World::run(Load { send_time: 300 * MS, ..load }).failed.len() > 900);
 }
 
@@ -314,8 +317,9 @@ fn each_form_of_retry_keeps_its_bounds_under_load_and_in_an_outage() {
             let load = Load { retry: Some(retry), fault, ..load };
             let run = World::run(load);
 
-            // A burst delays calls. An outage also delays them, until two attempts have confirmed
-            // the outage and it has used up the calls' time.
+            // Allow for the time that a call is queued in the endpoint. A burst delays a call by
+            // the backlog. An outage delays it until two attempts have confirmed the outage, and
+            // the outage has used up the call's own time.
             let backlog = Duration::from_nanos(3 * load.calls * load.send_time);
             let outage = if fault.is_some() { allowed + 2 * NODE_TIMEOUT } else { Duration::ZERO };
             let limit = if is_final { allowed } else { allowed + backlog + outage };
@@ -334,7 +338,8 @@ fn with_and_without_outage(load: Load) -> [(Load, Option<Fault>); 3] {
     [None, Some(Fault::Hang), Some(Fault::Down)].map(|fault| (load, fault))
 }
 
-/// For the names that another client holds, the hung node has the deciding vote.
+/// Another client holds 75 of the names, on the first two nodes. One of those nodes hangs, so
+/// attempts on these names cannot be decided without its vote.
 #[test]
 fn attempts_that_wait_for_a_hung_node_do_not_hold_up_a_free_lock() {
     for (gap, retry) in [(0, Retry::never()), (MS, Retry::within(Duration::from_secs(1)))] {
@@ -343,7 +348,7 @@ fn attempts_that_wait_for_a_hung_node_do_not_hold_up_a_free_lock() {
             let load = Load { start: FAULT.start, retry: Some(retry), ..load };
             let run = World::run(Load { fault: Some(Fault::Hang), ..load });
             assert_eq!((run.served.len(), run.unbacked), (25, 0), "{load:?}");
-            // A new endpoint gives the last node 25 ms (R20).
+            // Allow for the 25 ms that a new endpoint waits for the last node before a grant (R20).
             assert!(run.slowest_grant < 100 * MS, "{load:?}: {}", run.slowest_grant);
         }
     }
@@ -358,10 +363,14 @@ fn faults_in_a_random_order_leave_no_lock_and_need_few_connections() {
     }
 }
 
-/// Tests the limitation of late acquires: a connection delivers an acquire after the release has
-/// run on another connection, and breaks or turns read-only before it delivers the release too.
+/// Tests a known limitation, in which a late acquire leaves its key behind:
 ///
-/// Only the node could prevent that key, so this test asserts a rate.
+/// 1. A connection stalls with an acquire in flight.
+/// 2. The release runs on another connection, and finds no key.
+/// 3. The stalled connection delivers the acquire, which sets the key.
+/// 4. That connection breaks or turns read-only before it delivers the release too.
+///
+/// Only the node could prevent that key from being set, so this test asserts that the case is rare.
 #[test]
 fn a_lock_stays_only_if_a_stalled_connection_breaks_between_its_acquire_and_its_release() {
     let (mut calls, mut stayed) = (0, 0);
@@ -392,8 +401,9 @@ fn random_loads(order: Order) -> impl Iterator<Item = (u64, Load)> {
     let calls = RANDOM_END / gap;
     let load = Load { calls, names: calls, gap, hold, ttl_ms: 600_000, side: |_| 0, ..STEADY };
 
-    // A failed attempt retries its releases with exponential backoff (R21), so the last delay can
-    // be as long as the faults were.
+    // Count the leftover keys only after twice the fault period. A failed attempt retries its
+    // releases with exponential backoff (R21), so the last delay can be as long as the faults
+    // lasted.
     let load = Load { count_keys_at: Some(2 * RANDOM_END + 5_000 * MS), ..load };
 
     seeds(16).map(move |seed| {
@@ -454,9 +464,10 @@ struct Run {
     most_connections_to_a_node: usize,
     /// How many connections were opened.
     opened: usize,
-    /// How many locks were blocked at `Load::count_keys_at`.
+    /// How many resources still had a key on a majority of the nodes at `Load::count_keys_at`.
     stayed: usize,
-    /// How many of the blocked locks would be free without the keys of `World::cut_off`.
+    /// How many of the resources in `stayed` are blocked only because of the late acquires in
+    /// `World::cut_off`.
     late_acquires: usize,
     /// The time of each granted call, in the order of the grants.
     served: Vec<u64>,
@@ -473,8 +484,11 @@ struct World {
     links: BTreeMap<ConnectionId, Link>,
     /// The latest random fault of each node, and its end.
     faults: BTreeMap<usize, (LinkFault, u64)>,
-    /// The nodes and resources of stalled acquires whose connection broke before their release was
-    /// due, or rejected the release as read-only.
+    /// The node and resource of each stalled acquire that could not be released on its own
+    /// connection.
+    ///
+    /// Either the connection broke before the release was due, or it led to a replica, which
+    /// rejected the release.
     cut_off: BTreeSet<(usize, Vec<u8>)>,
     /// The resource of each lock, and the time of its call.
     locks: BTreeMap<LockId, (String, u64)>,
@@ -648,7 +662,8 @@ impl World {
         let (now, link) = (self.kernel.now(), self.links.get_mut(&id).expect("it was opened"));
         link.is_dead = true;
 
-        // By then, an attempt has failed, or its lock has been released.
+        // An acquire's release is due within this time: by then, the attempt has failed, or its
+        // holder has released the lock.
         let release_within = NODE_TIMEOUT.as_nanos() as u64 + self.load.hold;
         for (written_at, name) in &link.stalled_acquires {
             if now < link.stalled_until && now <= written_at + release_within {

@@ -14,7 +14,7 @@ use redlatch_simulator::sim::{Schedule, dice::Dice};
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const EPOCH_MS: u64 = 1_790_000_000_000;
-/// A run that needs more events is in a busy loop.
+/// The maximum number of events in a run. A run that exceeds it is stuck in a busy loop.
 const MAX_EVENTS: usize = 1_000_000;
 
 pub(crate) enum Due<E> {

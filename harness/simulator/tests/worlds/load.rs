@@ -1,4 +1,4 @@
-//! The load map for an `Endpoint` with byte streams.
+//! Runs the load map (`tests/simulation/load_map`) against an `Endpoint` with byte streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! A renewed lock survives any number of single failures, if there is time between them (R22).
 //!
-//! Nodes reboot one at a time, and lose their data. Each reboot waits for the previous reboot's
-//! quarantine and for two renewals. A standby's attempt holds the key of the empty node for a round
-//! trip, and a repair that is rejected because of that key takes one more renewal.
+//! Nodes reboot one at a time, and lose their data. The next reboot waits until the previous node's
+//! quarantine is over and the lock has been renewed twice. A standby's attempt can occupy the empty
+//! node's key for a round trip. If that makes the node reject a repair, the repair takes one more
+//! renewal.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ const SEEDS: u64 = 10;
 const REBOOTS: u64 = 20;
 const TTL_MS: u64 = 3_000;
 const ROUND_TRIP: u64 = 2 * MS;
-/// A lock is renewed after a third of its validity. The round trips are for the replies.
+/// The time for two renewals. A lock is renewed after a third of its validity, and the extra round
+/// trips leave time for the replies.
 const TWO_RENEWALS: u64 = 2 * TTL_MS * MS / 3 + 3 * ROUND_TRIP;
 /// The number of the holder's session. All others are standbys.
 const HOLDER: usize = 0;
@@ -186,7 +188,8 @@ impl World {
         *server = Server { run_id: server.run_id + 1, down_until, ..Server::default() };
         self.reboots += 1;
 
-        // The quarantine begins with the first acquire or repair, up to one renewal later.
+        // Add one renewal interval: the quarantine begins only when the node gets its first acquire
+        // or repair, which can take that long.
         let quarantine = if self.scenario.has_guard { TTL_MS * MS + TWO_RENEWALS / 2 } else { 0 };
         self.next_reboot_at = down_until + quarantine + TWO_RENEWALS;
         self.kernel.at(self.next_reboot_at, HOLDER, Own::Reboot);
@@ -207,7 +210,8 @@ impl World {
             self.kernel.execute(&mut server.data, wall, id, &op)
         };
 
-        // A reservation must not block a repair, so it does not postpone the next reboot.
+        // Postpone the next reboot if a standby's key has blocked a repair. Don't postpone it for a
+        // reservation, which must not block a repair.
         let is_rejected = matches!(reply, Due::Input(Input::Answer(_, Reply::Rejected { .. }, _)));
         let is_taken = server.data.cell.owner(wall).is_some_and(|owner| !is_reservation(&owner));
         if op.is_repair() && is_rejected && is_taken {

@@ -183,7 +183,8 @@ impl World {
         self.note_cold();
     }
 
-    /// Marks every connection as having been idle, whether or not the failure affects it.
+    /// Tells the session that every connection is cold (has been idle), whether or not the failure
+    /// affects that connection.
     fn note_cold(&mut self) {
         if self.has(Bug::NeverCold) {
             return;

@@ -51,7 +51,8 @@ const REGIONS: Scenario = Scenario {
     faults: &[Fault::StaleKey],
     ..WRONG
 };
-/// Without a restart guard, a node that loses data can cause two holders. R16 covers that case.
+/// All clients list the same nodes. Two holders are still possible, because nodes lose data and
+/// there is no restart guard. R16 covers that case.
 const ONE_LIST: Scenario = Scenario {
     groups: &[
         near("ABC"),
@@ -110,9 +111,10 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     println!("one list, 10,000 seeds: {all:?}");
     assert!(all.grants > all.acquires / 2 && all.server_checks > 1_000, "{all:?}");
 
-    // Faults and contention make some waits time out. The rule adds failures only through the first
-    // wait, during which a new client already has the keys. With this many seeds, the differences
-    // vary by about 0.1.
+    // Compare the failure rate with and without the rule, because faults and contention make some
+    // calls time out anyway. The rule adds failures only through the "first wait": a new client
+    // holds its keys while it waits for the remaining nodes before a grant. With this many seeds,
+    // the differences between the rates vary by about 0.1 percentage points.
     let on = percent(all.failed, all.acquires);
     let [no_wait, off] = [Bug::NoFirstWait, Bug::RuleOff].map(|bug| {
         let mut figures = Metrics::default();
@@ -127,8 +129,8 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     assert!(wrong.vetoes > 0 && wrong.warnings > 0, "{wrong:?}");
 }
 
-/// If the duplicate server's second vote is late or lost, a new client gets a true majority before
-/// it detects the duplicate.
+/// Tolerates a few grants. If the second vote of the server that is listed twice is late or lost, a
+/// new client gets a majority of distinct servers before it detects the duplicate.
 #[test]
 fn a_server_that_is_listed_twice_is_nearly_always_noticed() {
     let faulty = Scenario { groups: const { &[near("AAB")] }, ..ONE_LIST };
@@ -141,7 +143,8 @@ fn a_server_that_is_listed_twice_is_nearly_always_noticed() {
 
     assert!(is_noticed(&calm, None) && is_noticed(&faulty, None));
 
-    // The canary. A client that lives for one call can detect the duplicate only in its first wait.
+    // The canary. A client that lives for one call can detect the duplicate only while it delays
+    // its first grant to wait for the remaining nodes.
     let groups = const { &[Group { kind: Kind::Process, ..near("AAB") }] };
     let processes = Scenario { groups, ..calm };
     assert!(is_noticed(&processes, None));

@@ -52,7 +52,8 @@ pub(crate) enum Kind {
     Service,
     /// A process for each lock, as with the CLI.
     Process,
-    /// A client for each request, as over HTTP: it has no first wait, and polls.
+    /// A client for each request, as over HTTP. It polls, and does not delay its first grant to
+    /// wait for the remaining nodes.
     Request,
 }
 
@@ -99,7 +100,7 @@ pub(crate) struct Metrics {
     pub(crate) server_checks: u64,
     /// Locks that were refused because two nodes are one server.
     pub(crate) refusals: u64,
-    /// The work is shorter than the ttl, so only the rule could end a lock.
+    /// Locks that were lost. The work is shorter than the ttl, so only R20 could cause a loss.
     pub(crate) lost: u64,
 }
 
@@ -173,7 +174,8 @@ struct Call {
     began: u64,
     is_contended: bool,
     was_granted: bool,
-    /// The node on which the call's process crashed before it could release.
+    /// The node that gets no release from this call, because the call's process crashed before
+    /// sending it.
     died_before: Option<usize>,
 }
 
@@ -302,8 +304,8 @@ impl World<'_> {
             if self.bug == Some(Bug::NoVeto) {
                 hints.holder = None;
             } else if self.bug == Some(Bug::NeverHarmless) {
-                // Claim that the other list has sixteen nodes. Our few nodes never intersect all of
-                // its majorities.
+                // Pretend that the other list has sixteen nodes. Our few nodes can never intersect
+                // all majorities of such a list, so it never counts as harmless.
                 hints.holder = Some(other | 0xF << 16);
             }
         }
@@ -354,7 +356,8 @@ impl World<'_> {
                 let is_veto =
                     matches!(cause, Cause::Contended { .. }) && tally.accepted.len() >= majority;
                 self.figures.vetoes += u64::from(is_veto);
-                // `with_free_attempts(0)` would also disable the retries after split votes.
+                // Plant this bug by ending the call. `with_free_attempts(0)` would also disable the
+                // retries after split votes.
                 let gives_up = is_veto && self.bug == Some(Bug::VetoNotRepeated);
                 if gives_up || matches!(event, Event::Failed { .. }) {
                     self.finish(number);
@@ -387,7 +390,7 @@ impl World<'_> {
         if self.calls[number].was_granted && std::mem::take(&mut self.next_holder_dies) {
             self.calls[number].died_before = Some(self.kernel.dice.between(0, 2) as usize);
         }
-        // There is nothing to release after a failure or a loss.
+        // Ignore the error: there is nothing to release after a failure or a loss.
         self.input(number, |session, _, now| session.release(now).unwrap_or(()));
         self.pause(self.calls[number].client);
     }

@@ -63,8 +63,8 @@ fn one_replica_runs_the_job_and_the_losers_of_the_race_do_not_fail() {
     }
 }
 
-/// On five nodes, one split vote leaves few requests in the budget. Without jitter in the pauses,
-/// these seeds split every further vote.
+/// Regression test for jitter: without jitter in the pauses, these seeds split the vote on every
+/// retry. On five nodes, the first split vote already leaves few requests in the budget.
 #[test]
 fn replicas_that_save_requests_do_not_stay_in_step() {
     for seed in [809_776_277_000_195, 1_057_874_007_000_003] {
@@ -144,7 +144,8 @@ fn a_finished_job_is_marked_on_a_majority_for_keep_and_no_longer() {
     assert!(!variants(canary).all(is_marked));
 }
 
-/// A short lease has time for only a few rounds, and each round can be lost.
+/// The winner resends its "done" mark only while its lease lasts. A short lease has time for only a
+/// few rounds, and each round can be lost.
 #[test]
 fn lost_messages_rarely_cost_the_mark_and_then_the_winner_reports_it() {
     let lossy = Scenario { fault: Some(Fault::Loss), ..RACE };
@@ -166,7 +167,8 @@ fn lost_messages_rarely_cost_the_mark_and_then_the_winner_reports_it() {
     assert!(unmarked <= rarely && with_bug > rarely);
 }
 
-/// Each row has a scenario, its rule, and an obvious but wrong implementation as a planted bug.
+/// Each row has a scenario, a check of its outcome, and a planted bug that must fail the check.
+/// Each bug is an obvious but wrong implementation.
 #[test]
 fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
     let runs_once: fn(&Outcome) -> bool = |it| count(it, End::Ran) == 1;
@@ -198,8 +200,8 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
     }
 }
 
-/// If three nodes fail each extension immediately, a Worker has too few requests left to start
-/// again.
+/// If three nodes fail each extension immediately, the retries use up a Worker's request budget,
+/// and too few requests are left for a new claim.
 #[test]
 fn a_replica_whose_extensions_have_used_up_its_requests_fails() {
     let scenario = Scenario { replicas: 1, fault: Some(Fault::OutageAtClaim), ..RACE };

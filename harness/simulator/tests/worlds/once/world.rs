@@ -53,8 +53,8 @@ pub(crate) enum Fault {
     Crash,
     /// All nodes are down for 4 s from the first grant of a claim.
     OutageAtClaim,
-    /// The nodes run the first extension. For 4 s, the replies and the lock's further commands are
-    /// lost, so that the replica sees its own keys.
+    /// The nodes run the first extension of a claim. For 4 s, all replies and the lock's further
+    /// commands are lost. The replica then finds its own keys when it inspects the nodes.
     LostExtension,
     /// All nodes are down for a second from the end of the job.
     OutageAtEnd,
@@ -69,7 +69,7 @@ pub(crate) enum Fault {
     HangAtEnd,
     /// The keys on two nodes are deleted as the job ends.
     Revoked,
-    /// The marks arrive when `keep` is long over.
+    /// The winner's "done" marks reach the nodes long after `keep` has passed.
     LateMarks,
     /// A tenth of the messages is lost.
     Loss,
@@ -79,7 +79,7 @@ pub(crate) enum Fault {
 pub(crate) enum Bug {
     /// A replica skips the job whenever its attempt is rejected.
     SkipsOnContention,
-    /// An attempt takes the lock for the full time.
+    /// An attempt takes the lock with its full ttl, instead of starting with a short claim.
     NoClaim,
     /// A replica trusts the first node that replies.
     OneNodeIsEvidence,
@@ -93,15 +93,18 @@ pub(crate) enum Bug {
     /// for another winner's keys (`TrustsOwnKeys`).
     FailsWithClaim,
     TrustsOwnKeys,
-    /// The keys of a winner expire with `keep`.
+    /// A winner's keys expire exactly after `keep`, instead of outliving it by the length of a
+    /// claim.
     NoSurplus,
     /// In an outage, a call without a wait fails immediately (`NoPatience`), or only after 10 s
     /// (`LongPatience`).
     NoPatience,
     LongPatience,
-    /// Nodes without the winner's key are filled at each rejection (`FillsAtOnce`), by the script
-    /// of the mark (`FillsInScript`), or only after a majority has stored the mark
-    /// (`FillsAfterMajority`).
+    /// These three bugs send fills at the wrong time.
+    ///
+    /// A fill writes the "done" mark to a node that lacks the winner's key. `FillsAtOnce` fills at
+    /// each rejection, `FillsInScript` as part of the mark's script, and `FillsAfterMajority` only
+    /// after a majority has stored the mark.
     FillsAtOnce,
     FillsInScript,
     FillsAfterMajority,
@@ -120,9 +123,10 @@ pub(crate) enum End {
 pub(crate) struct Outcome {
     /// How each replica has ended, unless it is frozen.
     pub(crate) ends: Vec<End>,
-    /// The number of replicas that skipped the job without a basis: as running although no replica
-    /// had won the job and was still going to run it, or as done although no replica had finished
-    /// it.
+    /// The number of replicas that wrongly skipped the job.
+    ///
+    /// Skipping it as running is wrong unless some replica had won the job and was still going to
+    /// run it. Skipping it as done is wrong unless some replica had finished it.
     pub(crate) baseless_skips: usize,
     pub(crate) max_requests: u64,
     /// How many nodes have the mark shortly before `keep` has passed, and shortly after.
@@ -234,7 +238,7 @@ enum Own {
     Worked(usize),
     /// The latest round of the mark has timed out.
     MarkRound,
-    /// The fills after that round have timed out.
+    /// The fills that were sent after a `MarkRound` have timed out, so the next round may begin.
     NextMark,
     SendMark(NodeId, u64),
     Mark(NodeId, u64),
@@ -281,7 +285,7 @@ impl World {
             Own::Reply(hold, id, reply) => {
                 self.input(hold, |it, now| it.handle_reply(now, id, reply))
             }
-            // A loss is reported as an event.
+            // Ignore the error: if the lock is lost, the session also reports that as an event.
             Own::Extend(hold) => self.input(hold, |session, now| _ = session.extend(now)),
             Own::Worked(hold) if self.sessions[hold].stage == Stage::Working => {
                 self.finish(replica, hold)

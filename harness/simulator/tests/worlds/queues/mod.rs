@@ -13,7 +13,8 @@ use crate::kernel::MS;
 use crate::seed::{first_seed, seeds};
 
 const SEEDS: u64 = 20;
-/// In a rare run, most waiters fail together. A single outlier must not decide a rate of 3%.
+/// The number of seeds for tests that assert a failure rate. In a rare run, most waiters fail
+/// together, and one such outlier must not push the rate above 3%.
 const SEEDS_FOR_RATES: u64 = 100;
 const ALL_KINDS: [Kind; 5] = [Http, Poller, Listener, Unreachable, Released];
 
@@ -86,8 +87,8 @@ fn forty_requests_nearly_always_serve_a_short_queue_on_five_nodes() {
     assert!(!with(Some(Bug::HalfBudget)).fails_rarely());
 }
 
-/// Beyond its budget, a session still releases a key that was set late, and retries the seal of a
-/// fence.
+/// A call can exceed its request budget for two reasons: to release a key that was set late, and to
+/// retry the seal of a fence.
 #[test]
 fn a_long_queue_on_five_nodes_rarely_takes_more_than_forty_requests() {
     let is_rare = |hold_ms, bug| {
@@ -140,7 +141,8 @@ fn a_poller_gets_the_lock_soon_after_a_long_hold_or_waits_to_the_end() {
 #[test]
 fn a_dead_poller_blocks_writers_for_a_second_and_readers_for_six() {
     let dead = Group { dies: true, ..writers(1, Http) };
-    // A listener learns of a missed reservation only by its next attempt, up to a second later.
+    // Give a listener more time. It learns that the dead poller's reservation has expired only from
+    // its own next attempt, up to a second later.
     for (kind, max_ms) in [(Http, 1_000), (Poller, 1_000), (Listener, 1_100)] {
         let groups = [holder(1_000), dead, Group { start_ms: 300, ..writers(1, kind) }];
         let figures = measure(&format!("{kind:?} behind a dead poller"), far(&groups));
@@ -167,7 +169,8 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
     use Fault::{Down, Hang, OtherList, Reorder, Restart, Skew};
     let mixed = ALL_KINDS.map(|kind| Group { step_ms: 50, ..writers(4, kind) });
     let mixed = [&[holder(1_000), readers(2, Http), readers(2, Listener)][..], &mixed].concat();
-    // On five nodes, 40 requests leave ten peeks, which is too few to outlast faults.
+    // Leave out the HTTP clients on five nodes. There, a budget of 40 requests leaves ten peeks at
+    // the queue, which is too few to outlast faults.
     let unlimited: Vec<_> = mixed.iter().copied().filter(|group| group.kind != Http).collect();
     let pollers = [holder(1_000), writers(20, Http)];
     let one = [holder(5_000), writers(1, Http)];
@@ -231,7 +234,8 @@ fn a_writer_keeps_its_place_and_later_readers_out_however_long_its_delay_is() {
         ];
         let figures = measure(&format!("{kind:?} with long delays, {is_reader}"), far(&groups));
         assert!(figures.failed + figures.overlaps + figures.leftovers == 0);
-        // A poller that saves its requests can miss its turn by more than 500 ms.
+        // Let HTTP pollers be overtaken occasionally. They poll rarely to save requests, and so can
+        // be more than 500 ms late for their turn.
         let rarely = SEEDS / 5;
         assert!(figures.runs_with_passes <= if kind == Http { rarely } else { 0 });
         if kind == Listener && is_reader {
@@ -406,7 +410,7 @@ fn is_affordable(scenario: &Scenario<'_>, call: &Call, waited_ms: u64) -> bool {
     match group.kind {
         Http if scenario.bug == Some(Bug::DoubleBudget) => true,
         Http if group.wait_ms > 10_000 => call.requests <= 25 * nodes,
-        // One extra round is rare, which the tests with five nodes and with faults check.
+        // Allow one extra round. The tests with five nodes and with faults check that it is rare.
         Http if nodes == 5 || scenario.fault.is_some() => call.requests <= 40 + nodes,
         Http => call.requests <= 40,
         Poller | Unreachable | Listener | Released => is_calm,

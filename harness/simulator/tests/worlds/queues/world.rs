@@ -54,7 +54,7 @@ pub(crate) enum Kind {
     Listener,
     /// A listener that the nodes treat as a poller.
     Unreachable,
-    /// A listener with a driver for `Session::acquire`.
+    /// A listener whose driver calls `Session::acquire` instead of `acquire_on`.
     Released,
 }
 
@@ -123,8 +123,8 @@ pub(crate) struct Outcome {
     pub(crate) hand_overs: Vec<u64>,
     /// The number of grants that overlap a holder, unless both clients are readers.
     pub(crate) overlaps: u64,
-    /// The number of grants that overtook a waiter, which was already queued when the granted call
-    /// began, unless both are readers.
+    /// The number of grants that overtook a waiter. A waiter counts if it was already queued when
+    /// the granted call began, unless both are readers.
     pub(crate) passes: u64,
     /// Keys and waiters that the nodes have after the last command.
     pub(crate) leftovers: u64,
@@ -317,7 +317,7 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
         for other in &self.outcome.calls {
             let shares = group.is_reader && self.scenario.groups[other.group].is_reader;
             if other.ended.is_none() && !shares {
-                // Positions are whole milliseconds.
+                // Allow 2 ms of slack, because queue positions are whole milliseconds.
                 let was_first = other.queued.is_some_and(|queued| queued + 2 * MS < began);
                 self.outcome.overlaps += u64::from(other.granted.is_some());
                 self.outcome.passes += u64::from(other.granted.is_none() && was_first);
@@ -452,7 +452,7 @@ fn session(quorum: Quorum, group: &Group, bug: Option<Bug>) -> Session {
     if wait.is_zero() {
         retry = Retry::never();
     } else if group.kind == Kind::Http {
-        // As the edge driver spreads its requests.
+        // Spread the attempts evenly over the wait, as the edge driver does.
         let attempts = ((40 - nodes) / (2 * nodes)).max(wait.as_secs().div_ceil(5) as u32);
         let delay = wait / attempts;
         retry = retry.with_max_attempts(NonZeroU32::new(attempts).expect("at least one"));

@@ -11,11 +11,13 @@ use crate::seed::seeds;
 
 /// A waiter is overtaken if a call that came this much later is served before it.
 const OVERTAKEN_AFTER: u64 = 5_000 * MS;
-/// Each transport gets about 30,000 calls, so this is a rate of 1 in 1,000.
+/// The number of calls that may violate a rule that is checked as a rate. Each transport gets about
+/// 30,000 calls, so this is 1 in 1,000.
 const RARE: usize = 30;
 /// The budget of HTTP requests per call, which is enough for five attempts.
 const BUDGET: u64 = 40;
-/// If a node accepts an attempt that has already failed, its key is released beyond the budget.
+/// The hard limit on requests per call. It exceeds `BUDGET`, because a call still releases a key
+/// that a node sets after the attempt has failed.
 const MAX_REQUESTS: u64 = BUDGET + 5;
 
 #[test]
@@ -40,7 +42,8 @@ fn each_planted_bug_breaks_its_rule() {
         (Bug::NoBudget, true, "calls exceed the budget"),
         (Bug::NoBudget, true, "too many requests"),
     ] {
-        // The figures only grow, so the remaining runs would not change the verdict.
+        // Stop at the first run that breaks the rule. The metrics only grow, so the remaining runs
+        // would not change the verdict.
         let mut figures = Metrics { is_http, ..Metrics::default() };
         let is_found = scenarios(is_http).any(|(scenario, seed)| {
             figures.add(Scenario { bug: Some(bug), ..scenario }, seed);
@@ -116,9 +119,9 @@ impl Metrics {
 
     /// Returns the violated rules.
     ///
-    /// Four rules are rates. Over HTTP, a call can lose the race of its last attempt while another
-    /// permit is free, or split the vote in each attempt. On sockets, a waiter can be queued behind
-    /// two long jobs, or miss its turn in a split vote.
+    /// Four rules tolerate rare violations. Over HTTP, a call can lose the race in its last attempt
+    /// while another permit is free, or split the vote in each attempt. On sockets, a waiter can be
+    /// queued behind two long jobs, or miss its turn in a split vote.
     fn broken_rules(&self) -> Vec<&'static str> {
         let max_beside_a_free_permit = if self.is_http { RARE } else { 0 };
         let rules = [

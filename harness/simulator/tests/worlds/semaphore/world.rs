@@ -49,7 +49,8 @@ pub(crate) enum Bug {
     KeepsSecond,
     /// Calls on sockets only poll, as calls over HTTP do.
     NeverQueues,
-    /// A call queues as the latest arrival whenever it changes its queue.
+    /// A call forgets how long it has waited, so it goes to the back whenever it switches to
+    /// another permit's queue.
     ForgetsArrival,
     /// Attempts ignore their limit on requests.
     NoBudget,
@@ -89,7 +90,8 @@ impl Scenario {
         });
         let job = if self.permits > 8 { 2_000 * MS } else { 500 * MS };
         let mean = if self.fault == Some(Fault::LongJobs) { job * 157 / 100 } else { job };
-        // A permit is also taken for a round trip and a half between two jobs.
+        // Add one and a half round trips to each job: a permit stays taken for that long between
+        // two jobs.
         let gap = (mean + self.round_trip_ms * MS * 3 / 2) * 100 / self.load_percent;
         let (mut at, mut tasks) = (0, Vec::<Option<Pin<Box<dyn Future<Output = ()>>>>>::new());
         for call in 0..world.borrow().calls.len() {
@@ -130,7 +132,8 @@ impl<'a> Caller<'a> {
     async fn run(self, job: u64) {
         let (search, work) = {
             let World { scenario, quorum, kernel, calls, .. } = &mut *self.world.borrow_mut();
-            // The comparison of the number of permits takes a round.
+            // Start with one request per node, which a real call spends on comparing the number of
+            // permits.
             (calls[self.call].began, calls[self.call].requests) = (kernel.now(), NODES as u64);
             let dice = &mut kernel.dice;
             let only_polls = scenario.is_http || scenario.bug == Some(Bug::NeverQueues);
@@ -233,7 +236,10 @@ struct World {
 }
 
 impl World {
-    /// Handles events up to the next event of a live call, and returns that call. Stops at `end`.
+    /// Handles events until one belongs to a call that has not crashed (`Fault::Deaths`), and
+    /// returns that call so that its future can be polled.
+    ///
+    /// Returns `None` once the wall clock reaches `end`, or no events are left.
     fn advance(&mut self, end: u64) -> Option<usize> {
         loop {
             let (number, due) = self.kernel.advance().filter(|_| self.kernel.wall() < end)?;
@@ -242,8 +248,8 @@ impl World {
             match due {
                 Due::Command(command) => self.run_command(number, command),
                 Due::Input(it) => self.input(number, |session, now| it.apply(session, list, now)),
-                // A process that crashes with a key leaves the key until it expires, as for any
-                // lock.
+                // Crash the call only if it has no key and no command in flight. Otherwise its key
+                // would stay until it expires, as with any lock.
                 Due::Own(Own::Death) => {
                     let mut locks = self.locks.iter().filter(|it| it.call == call);
                     self.calls[call].is_dead = self.calls[call].granted.is_none()
@@ -270,7 +276,7 @@ impl World {
         self.locks.push(Lock { call, permit, waits_since, session, result: None });
         // On sockets, clients remember a node that hangs.
         let silent = quorum.nodes().iter().filter(|node| self.hangs(*node)).collect();
-        // The delays of a lock follow from its nonce.
+        // Use a random nonce, because a lock derives its retry delays from its nonce.
         let nonce = (u128::from(self.kernel.dice.next()) << 64 | lock as u128).to_be_bytes();
         let waited = if bug == Some(Bug::ForgetsArrival) { Duration::ZERO } else { waited };
         self.input(lock, |session, now| {
