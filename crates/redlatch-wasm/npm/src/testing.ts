@@ -23,18 +23,20 @@ export class FakeRedlatch extends Redlatch {
         super([node], { ...options, acceptOtherNodes: true });
         this.#node = node;
         this.#prefix = options.keyPrefix ?? "";
-        // The test's timers may be frozen, and only the test can end an outage.
+        // Skip sleeps during an outage: the test's timers may be frozen, and only the test can end
+        // the outage.
         this.platform = {
             ...systemPlatform,
             sleep: async (ms, isAwaited) => (node.isDown ? undefined : sleep(ms, isAwaited)),
-            // The end of an outage deletes all keys anyway.
+            // Don't retry failed releases: `reset`, which ends an outage, deletes all keys anyway.
             skipsLateReleases: true,
         };
     }
 
     /** Simulates another client holding the lock. Your code gets a `ContendedError` immediately. */
     contend(resource: string): void {
-        // A run's lock without an expiry would count as an application's record.
+        // Give the lock of a job's run an expiry. Without one, `once` would take the key for
+        // application data.
         const ttl = resource.includes(RUN_SEPARATOR) ? JOB_TTL : Infinity;
         this.#node.keys.set(this.#prefix + resource, STRANGER, ttl);
     }

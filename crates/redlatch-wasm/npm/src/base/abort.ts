@@ -7,8 +7,9 @@ interface Waiting {
     stop(): void;
 }
 
-// Node.js 20 prints a `MaxListenersExceededWarning` at a signal's eleventh listener
-// (`lib/internal/event_target.js`). In Node.js 24.21, a signal has no such limit.
+// Keeps one entry, and so one listener, for each signal. Node.js 20 prints a
+// `MaxListenersExceededWarning` at a signal's eleventh listener (`lib/internal/event_target.js`).
+// In Node.js 24.21, a signal has no such limit.
 const waiting = new WeakMap<Signal, Waiting>();
 
 /**

@@ -2,10 +2,10 @@
 //
 // A burst lasts from its first call until the microtasks that were pending then have run.
 
-/** Grows at each start and end of a burst, so it is odd during one. */
+/** Incremented when a burst starts and when it ends, so it is odd during a burst. */
 let epoch = 0;
 
-/** Counts calls in each burst. One microtask serves all counters. */
+/** Counts the calls in the current burst. All instances share the microtask that ends a burst. */
 export class Burst {
     /** The epoch of the burst that `#calls` counts. */
     #countedEpoch = 0;

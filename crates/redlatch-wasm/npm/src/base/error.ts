@@ -206,14 +206,14 @@ export async function traced<T>(work: Promise<T>): Promise<T> {
     }
 }
 
-/** Not all engines have this method. @internal */
+/** The `Error` constructor with V8's `captureStackTrace`, which some engines lack. @internal */
 interface V8ErrorConstructor {
     captureStackTrace?(error: Error, above: unknown): void;
 }
 
 /** Formats resource names for a message. @internal */
 export function quoted(names: readonly string[]): string {
-    // A control character could forge a line in a log, or manipulate the terminal.
+    // Escape control characters, which could forge a line in a log, or manipulate the terminal.
     const escaped = (control: string): string => `\\u{${control.charCodeAt(0).toString(16)}}`;
     return `\`${names.join("`, `").replace(/\p{Cc}/gu, escaped)}\``;
 }

@@ -19,9 +19,10 @@ export function warn(text: string): void {
         const { process } = globalThis as Runtime;
         (process as { emitWarning(text: string): void }).emitWarning(text);
     } catch {
-        // The runtime has no such function, or it is the edge runtime of Next.js. There, the
-        // methods of `process` exist but throw, so a check for them would not help. See
-        // `createProcessPolyfill` in `server/web/sandbox/context.js` of Next.js 16.5.
+        // Fall back to the console. Either the runtime has no `emitWarning`, or it is the edge
+        // runtime of Next.js. There, the methods of `process` exist but throw, so a check for them
+        // would not help. See `createProcessPolyfill` in `server/web/sandbox/context.js` of Next.js
+        // 16.5.
         console.warn(text);
     }
 }
@@ -51,8 +52,8 @@ export function publish(event: EventName, message: () => object): void {
             ?.getBuiltinModule?.("node:diagnostics_channel")
             ?.channel(`redlatch:${event}`);
     } catch {
-        // The methods of `process` throw in the edge runtime of Next.js: see `warn`. An event that
-        // cannot be published must not fail its lock.
+        // Ignore the error: an event that cannot be published must not fail its lock. The methods
+        // of `process` throw in the edge runtime of Next.js: see `warn`.
     }
 
     const channel = channels[event];

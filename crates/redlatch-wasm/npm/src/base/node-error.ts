@@ -49,7 +49,8 @@ export function nodeError(error: unknown, secrets: readonly string[] = []): Node
     let text = typeof message === "string" && message ? message : String(error);
     if (typeof inner.message === "string" && inner.message) text += ` (${inner.message})`;
 
-    // Errors of other libraries can have any code, even one with a secret in it.
+    // Keep the code only if it is a short word without a secret: other libraries can put anything
+    // in it.
     const safeCode = [code, inner.code].find(
         (code): code is string =>
             typeof code === "string" && /^\w{1,64}$/.test(code) && redact(code, secrets) === code,
@@ -60,7 +61,8 @@ export function nodeError(error: unknown, secrets: readonly string[] = []): Node
 }
 
 /**
- * Creates an error from a node's error reply. Its first word is the code, if it looks like one.
+ * Creates an error from a node's error reply. The reply's first word becomes the error's `code`, if
+ * that word looks like an error code.
  */
 export function replyError(text: string, secrets: readonly string[]): NodeError {
     const message = redact(text, secrets);
@@ -81,9 +83,9 @@ function redact(text: string, secrets: readonly string[]): string {
         if (secret) text = text.replaceAll(secret, "…");
     }
 
-    // These phrases come from Redis 7.2 (`commandCheckExistence` in `server.c`), and from
-    // `UpstashError` in
-    // @upstash/redis 1.39. The arguments that follow may have a token.
+    // Cut the text off where it starts to quote the command, whose arguments may include a token.
+    // The phrases come from Redis 7.2 (`commandCheckExistence` in `server.c`), and from
+    // `UpstashError` in @upstash/redis 1.39.
     const withoutCommand = text.split(/, with args beginning with|command was:/)[0] ?? "";
     const withoutTokens = withoutCommand.replace(/[0-9a-f]{32,}/gi, "…");
     const line = withoutTokens.replace(/[\s\p{Cc}]+/gu, " ").trim();

@@ -30,7 +30,7 @@ export function encodeAll(texts: readonly (string | undefined)[], prefix = ""): 
 let decoder: TextDecoder | undefined;
 
 export function decode(bytes: ArrayBufferView): string {
-    // The name of a resource may begin with a byte order mark.
+    // Keep a leading byte order mark, because it may be part of a resource's name.
     decoder ??= new TextDecoder("utf-8", { ignoreBOM: true });
     return decoder.decode(bytes);
 }

@@ -21,18 +21,22 @@ import { checkServers, needsServerCheck } from "../quorum/lists.js";
 import { noQuorum } from "../quorum/votes.js";
 import type { Admission } from "../quorum/window.js";
 
-/** One in this many handovers within a client gives other clients a chance. */
+/**
+ * One in this many times, the next call in a line starts while its predecessor still holds the
+ * lock, which gives other clients a chance. See `Ticket.leaveLineAfterGrant`.
+ */
 const FAIRNESS_INTERVAL = 8;
 
 /** Acquires a lock as soon as the call is admitted. */
 export async function admit(call: Call): Promise<Hold> {
     const ticket = new Ticket(call);
 
-    // Even with a free slot, this `await` lets the application start its other calls before this
+    // Yield even if a slot is free, so that the application can start its other calls before this
     // call's clock starts.
     let admission = await ticket.takeSlot();
     if (!ticket.tryPassLine(admission)) {
-        // A call in the line sends nothing, so it must not keep a slot from calls for other locks.
+        // Give the slot back while waiting in the line. The call sends nothing meanwhile, and calls
+        // for other locks can use the slot.
         admission.slot?.window.leave(admission.slot);
 
         const isFirst = await ticket.waitInLine(admission.outage);
@@ -57,7 +61,8 @@ export async function admit(call: Call): Promise<Hold> {
 /** A call's position in the line for its lock, and the time that it may still wait. */
 class Ticket {
     /**
-     * The call's arrival time, by the monotonic clock. Unset if it cannot wait in lines or queues.
+     * The call's arrival time, by the monotonic clock. Unset if the call may wait neither in its
+     * client's line nor in the nodes' queues.
      */
     readonly since: number | undefined;
     readonly #call: Call;
@@ -65,7 +70,10 @@ class Ticket {
     readonly #lineKey: string;
     readonly #timeOfAttempts: number;
     #remainingWait: number;
-    /** When the wait in the line began, backdated by any earlier outage. */
+    /**
+     * When the call entered the line, minus the outage time that it had already spent waiting for a
+     * slot.
+     */
     #enteredAt = 0;
     /** Whether the call is the head of its line, and so must let the next call proceed. */
     #isFirst = false;
@@ -78,8 +86,8 @@ class Ticket {
         this.#remainingWait = settings[Setting.Wait] ?? WAIT;
 
         const arrival = extras.since ?? context.clock.performance();
-        // In a Worker, the call at the head of a line could end with its invocation, and block the
-        // others: see "Isolated invocations" in base/runtime.ts.
+        // Use no lines in a Worker. The call at the head could be cancelled with its invocation,
+        // and would then block the calls behind it: see "Isolated invocations" in base/runtime.ts.
         const canWait = this.#remainingWait > 0 && !hasIsolatedRequests();
         this.since = canWait ? arrival : undefined;
         this.#timeOfAttempts = timeOfAttempts(call);
@@ -103,7 +111,10 @@ class Ticket {
         return this.#isFirst;
     }
 
-    /** Resolves to `true` if the call reached the head. Throws synchronously if it is invalid. */
+    /**
+     * Waits in the line, and resolves to `true` if the call reached the head. Throws synchronously
+     * if the call is invalid.
+     */
     waitInLine(outage: number): Promise<boolean> {
         const { clock, lines } = this.#call.context;
         validate(this.#call);
@@ -136,9 +147,10 @@ class Ticket {
     }
 
     /**
-     * Lets the next local call proceed. If the lock has queues on the nodes, that call joins those
-     * queues immediately. Otherwise it waits for the release, except on every eighth handover, so
-     * that other clients have a chance to find the lock free.
+     * Lets the next call in the line proceed. If the nodes keep queues for this lock, the next call
+     * joins them immediately. Otherwise it waits until this lock is released (see
+     * `Lifetime.afterHold`). Every eighth time it does not wait, so that other clients have a
+     * chance to find the lock free.
      */
     leaveLineAfterGrant({ hold: { context, lifetime }, queueNonce }: Acquisition): void {
         if (!this.#isFirst) return;
@@ -191,7 +203,10 @@ async function acquire(
     return acquisition;
 }
 
-/** Readers, calls with `maxAttempts`, and calls that have their own line bypass this line. */
+/**
+ * Returns `true` if the call bypasses its lock's line: it is a reader, has `maxAttempts`, or has
+ * already waited in a semaphore's line.
+ */
 function skipsLine({ options, extras }: Call): boolean {
     return !!(options.maxAttempts || options.shared) || extras.since !== undefined;
 }
@@ -202,7 +217,8 @@ function timeOfAttempts(call: Call): number {
     if (maxAttempts === 1) return 0;
     if (!maxAttempts || !retryDelay) return Infinity;
 
-    // Each attempt times out, and the longest delay follows. `validate` gives the default timeout.
+    // Assume that each attempt times out, and is followed by the longest retry delay. `validate`
+    // returns the default node timeout.
     return maxAttempts * ((nodeTimeout ?? validate(call)) + retryDelay[1]);
 }
 

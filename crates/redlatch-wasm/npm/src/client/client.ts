@@ -90,9 +90,9 @@ export class Client {
     }
 
     /**
-     * Fills in a call's unset options from the client's defaults. A recipe also passes its
-     * candidate locks (it needs any one), so that a subclass can choose options based on them.
-     * @internal
+     * Fills in a call's unset options from the client's defaults. A recipe also passes the names of
+     * the locks that it may try, so that a subclass can choose options based on them. Any one of
+     * these locks satisfies the recipe. @internal
      */
     withDefaults<Options extends LockOptions>(
         options: Options,
@@ -101,7 +101,8 @@ export class Client {
         if (this.#defaults.length === 0) return options;
 
         const merged = { ...options } as Record<string, unknown>;
-        // A default `maxAttempts` would cut short a `wait` that the call sets explicitly.
+        // If the call sets `wait`, ignore the default `maxAttempts`, which could cut that wait
+        // short.
         const skipped = options.wait === undefined ? undefined : "maxAttempts";
         for (const [name, value] of this.#defaults) {
             if (name !== skipped) merged[name] ??= value;
@@ -172,8 +173,9 @@ export class Client {
      * @internal
      */
     async ready(): Promise<Context> {
-        // The constructor cannot do this, because it may run at a Worker's global scope. The
-        // context needs randomness, for which workerd throws there: see `isInRequest`.
+        // The constructor cannot create the context, because it may run at a Worker's global scope.
+        // The context needs random bytes, and workerd throws if they are requested at global scope:
+        // see `isInRequest`.
         if (!this.#context) instantiate(await this.#loadModule());
         // Another call may have got here first.
         this.#context ??= createContext(this.#nodes, this.#names, this.#options, this.platform);

@@ -37,7 +37,7 @@ export interface NodeSighting {
     readonly error?: NodeError;
 }
 
-/** The flag that an inspection sets for each special content of a key. */
+/** Maps each special kind of key value to the flag that it sets in an `Inspection`. */
 const FLAGS: { readonly [content: number]: keyof Inspection } = {
     [Content.Readers]: "shared",
     [Content.Done]: "done",
@@ -50,7 +50,8 @@ export async function inspect(context: Context, names: readonly string[]): Promi
     const replies = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
     const nodes = context.nodes.map(({ name }, index) => nodeSightingOf(name, replies[index]));
 
-    // The index of a node that agrees with the majority, or a negative code if no key has one.
+    // The index of a node whose key agrees with a majority, or a negative code if no key has a
+    // majority.
     const node = agreement(context, replies);
     const agreed = replies[node];
     if (!agreed) return { state: node === FREE ? "free" : "undecided", nodes };

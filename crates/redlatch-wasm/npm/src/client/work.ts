@@ -36,11 +36,13 @@ export async function workAndRelease<T>(
         output = await runWork(lock, options.signal, work);
     } finally {
         if (!options.releaseInBackground) expectRelease(lock.hold.token);
-        // An unconfirmed release does not change the result of the work.
+        // Ignore the release's error: an unconfirmed release does not change the result of the
+        // work.
         await awaitLastStep(lock.hold.release(), options);
     }
 
-    // The release may be what detects the loss. With `releaseInBackground`, that is not reported.
+    // Check for a loss again, because the release itself may have detected one. With
+    // `releaseInBackground`, such a loss is not reported.
     if (lock.hold.loss && !lacksWaitUntil(options)) throw lock.hold.loss;
     return output;
 }
@@ -57,10 +59,11 @@ export async function runWork<T>(
     const controller = lock.hold.context.platform.newController();
     const workSignal = controller.signal;
 
-    // The getter below cannot call the original getter. Before the compatibility date 2022-01-31
-    // (flag `workers_api_getters_setters_on_prototype`), workerd has `aborted` on the instance,
-    // where our getter overwrites it. See "the work's signal aborts in a Worker from before 2022"
-    // in edge.test.js.
+    // Track the state in `isAborted`, because the `aborted` getter below cannot call the original
+    // getter. Before the compatibility date 2022-01-31 (flag
+    // `workers_api_getters_setters_on_prototype`), workerd has `aborted` on the instance, where our
+    // getter overwrites it. See "the work's signal aborts in a Worker from before 2022" in
+    // edge.test.js.
     let isAborted = false;
     const abort = (reason: unknown): void => {
         // Abort before setting `isAborted`. Deno 2.9.6 reads our getter, and calls no listener if
@@ -77,7 +80,8 @@ export async function runWork<T>(
         get() {
             // A process that was paused beyond the lease may get here before any timer fires.
             lock.remaining();
-            // Listeners run after the reason is set, but before `isAborted` is.
+            // Check `reason` too, because abort listeners run after it is set, but before
+            // `isAborted` is set.
             return isAborted || workSignal.reason !== undefined;
         },
     });
@@ -85,7 +89,8 @@ export async function runWork<T>(
     try {
         const output = await work(workSignal as Signal, lock);
 
-        // The work may have blocked the thread, so that no timer could fire.
+        // Check the clock for an expiry: the work may have blocked the thread, so that no timer
+        // could fire.
         const { loss } = lock.hold;
         if (loss) throw loss;
         return output;
@@ -96,8 +101,9 @@ export async function runWork<T>(
 }
 
 /**
- * Awaits the last step of a call, unless the caller has opted out. Resolves to the step's error, if
- * it fails and was not meant to run in the background. @internal
+ * Awaits the last step of a call (its release, or its job's mark), unless `releaseInBackground`
+ * leaves the step to `waitUntil`. Resolves to the step's error, if the step fails and was not meant
+ * to run in the background. @internal
  */
 export function awaitLastStep(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
     const done = step.then(ignore, (error: unknown) => error);

@@ -59,11 +59,12 @@ export function withAdvice(error: NodeError, step: Step, access: Access): NodeEr
 
 /** Adds advice to an error reply which suggests that the server is a cluster or a sentinel. */
 export function withKindOfServer(error: NodeError): NodeError {
-    // A provider's cluster address looks like the address of a single server.
+    // `MOVED` reveals a cluster. The address does not, because a provider's cluster address looks
+    // like the address of a single server.
     if (error.code === "MOVED") return explained("", error, `; ${CLUSTER}`);
 
-    // A sentinel of Redis 7.2 does not identify itself. It only lacks most commands
-    // (`populateCommandStructure` in `server.c`).
+    // Guess from an unknown command: a sentinel of Redis 7.2 does not identify itself in its
+    // errors, but it lacks most commands (`populateCommandStructure` in `server.c`).
     const mayBeSentinel = /unknown command\W+(EVAL|SET)/i.test(error.message);
     return mayBeSentinel ? explained("", error, ` (if it is a sentinel, ${USE_SENTINELS})`) : error;
 }
@@ -133,10 +134,11 @@ function ofTransport(
     if (access.isInWorker && access.tls) return isClosed ? WORKER_TLS : undefined;
     if (!access.tls) return isClosed ? otherScheme(access) : undefined;
 
-    // Node.js names a failure of TLS in `code`, and so does Deno 2.8.0
-    // (`ext/node/ops/tls_wrap.rs`). Deno 2.2.12 and 2.5.6 have only rustls's error text in the
-    // message, such as `UnknownIssuer`. That was measured once, but no test runs these versions;
-    // see also denoland/deno#12951. Matching only the code would give their users no advice.
+    // Search both the code and the message. Node.js names a failure of TLS in `code`, and so does
+    // Deno 2.8.0 (`ext/node/ops/tls_wrap.rs`). Deno 2.2.12 and 2.5.6 have only rustls's error text
+    // in the message, such as `UnknownIssuer`. That was measured once, but no test runs these
+    // versions; see also denoland/deno#12951. Matching only the code would give their users no
+    // advice.
     const words = `${code} ${message}`;
     if (/SELF_SIGNED|^UNABLE_TO_|UnknownIssuer/.test(words)) {
         return "to trust its authority, pass that certificate as `tls: { ca }`; if your provider publishes none, pass `tls: { rejectUnauthorized: false }`, which accepts any impostor";
@@ -145,18 +147,19 @@ function ofTransport(
         return "through a tunnel or by IP address, pass the certificate's name as `tls: { servername }`";
     }
 
-    // With TLS 1.3, a server rejects the client only after the client's part of the handshake.
+    // A close during authentication may also mean a missing client certificate. With TLS 1.3, a
+    // server rejects the client only after the client has finished its part of the handshake.
     const isRefused = /certificate.?required|handshake.?failure/i.test(words);
     if (isRefused || (isClosed && step === "login")) {
         return "if it demands a client certificate, pass `tls: { cert, key }`";
     }
     if (step !== "tls" || /cert/i.test(words)) return undefined;
 
-    // Node.js 20 has the code `ECONNRESET` for any end of a handshake (`onConnectEnd` in
-    // `lib/_tls_wrap.js`), so it does not prove a reset. Deno 2.8.0 has the same code
-    // (`ext/node/polyfills/_tls_wrap.js`), but Deno 1.1 says "tls handshake eof"
-    // (denoland/deno#6427). The versions between are unconfirmed. Without the match, the advice
-    // would only be to turn TLS off.
+    // Detect a server that closed the connection during the handshake. Node.js 20 has the code
+    // `ECONNRESET` for any such close (`onConnectEnd` in `lib/_tls_wrap.js`), so it does not prove
+    // a reset. Deno 2.8.0 has the same code (`ext/node/polyfills/_tls_wrap.js`), but Deno 1.1 says
+    // "tls handshake eof" (denoland/deno#6427). The versions between are unconfirmed. If nothing
+    // matches, the only advice is to turn TLS off.
     const hasEnded = isClosed || /\beof\b|reset|closed/i.test(words);
     return hasEnded ? `${CLOSED_HANDSHAKE}; ${otherScheme(access)}` : otherScheme(access);
 }

@@ -41,7 +41,8 @@ function problemOf(address: Address, binding: unknown, isInWorker: boolean): str
     if (!isInWorker) {
         return 'can open sockets only in a Cloudflare Worker that is bundled with the condition "workerd"; leave it out here';
     }
-    // A binding that ignored the request for TLS would send the password in the clear.
+    // Refuse TLS through a binding: if the binding ignored the request for TLS, the password would
+    // be sent in the clear.
     return address.isTls
         ? "carries only plain TCP; use redis:// and a port without TLS"
         : undefined;

@@ -11,19 +11,26 @@ import { type Settings, open } from "./open.js";
 import { within } from "./ticks.js";
 import type { Place } from "./url.js";
 
-/** A DNS resolver waits 5 s before it queries its second name server. */
+/**
+ * The timeout for a DNS lookup. It is long, because a resolver waits 5 s before it queries its
+ * second name server.
+ */
 const LOOKUP_MS = 12_000;
 
-/** Shared by all connections: the parser copies an incomplete reply before the next read. */
+/**
+ * All connections can share one read buffer, because a parser copies an incomplete reply before the
+ * next read.
+ */
 const READ_BUFFER = new Uint8Array(65_536);
 
 const TCP_OPTIONS = {
     noDelay: true,
-    // Load balancers and NAT drop a connection that is idle for minutes.
+    // Send keepalives, because load balancers and NAT drop a connection that is idle for minutes.
     keepAlive: true,
     keepAliveInitialDelay: 30_000,
-    // Node.js gives each address of a host but the last only 250 ms to connect, so a distant server
-    // may never be reached. That is `net.getDefaultAutoSelectFamilyAttemptTimeout()` in 20 and 24.
+    // Allow more time for each IP address. By default, Node.js gives each address of a host but the
+    // last only 250 ms to connect, so a distant server may never be reached. See
+    // `net.getDefaultAutoSelectFamilyAttemptTimeout()` in Node.js 20 and 24.
     autoSelectFamilyAttemptTimeout: 750,
 };
 
@@ -82,15 +89,16 @@ export class Connection {
             ...("host" in place && TCP_OPTIONS),
             ...(usesOnRead && { onread: { buffer: READ_BUFFER, callback } }),
         });
-        // Deno 2.6 and earlier cannot begin TLS on a socket that has begun to read. The handshake
-        // would fail with "Client network socket disconnected": see denoland/deno#27087.
+        // Don't read until TLS starts. Deno 2.6 and earlier cannot begin TLS on a socket that has
+        // begun to read. The handshake would fail with "Client network socket disconnected": see
+        // denoland/deno#27087.
         if (tlsOptions) this.#socket.pause();
         this.#stream = this.#own(this.#socket);
     }
 
     /**
-     * Returns `true` if the write buffer has not drained since the last call. Buffered bytes keep
-     * the process alive.
+     * Returns `true` if the write buffer has not drained since the last call. This matters because
+     * buffered bytes keep the process alive.
      */
     isClogged(): boolean {
         const before = this.#waitingBytes;
@@ -138,7 +146,8 @@ export class Connection {
                 }),
         );
 
-        // Redacting a short password would garble later errors, which cannot contain it anyway.
+        // Stop redacting afterwards. Later errors cannot contain the password, and redacting a
+        // short password would garble them.
         return Promise.all(replies).finally(() => (this.#parser.secrets = []));
     }
 
@@ -166,9 +175,9 @@ export class Connection {
     }
 
     /**
-     * Resets the connection, which discards the data that the kernel has not delivered. After
-     * `close`, the kernel would keep retransmitting, and an acquire could arrive seconds after its
-     * release was sent on another connection.
+     * Resets the connection, which discards the data that the kernel has not delivered. With a
+     * plain `close`, the kernel would keep retransmitting, and an acquire could arrive seconds
+     * after its release was sent on another connection.
      */
     reset(error: NodeError): void {
         if (this.error) return;
@@ -180,8 +189,8 @@ export class Connection {
             // A Unix socket has no reset, and needs none.
             //
             // Deno lacks `resetAndDestroy` before 2.7.14 (denoland/deno#33415). Bun before 1.4.0
-            // has it, but closes as usual (oven-sh/bun#31155). So both allow "Late acquires": see
-            // docs/limits.md.
+            // has it, but closes as usual (oven-sh/bun#31155). So in those versions, an acquire can
+            // still arrive after its release: see "Late acquires" in docs/limits.md.
         }
         this.close(error);
     }
@@ -200,13 +209,15 @@ export class Connection {
             new NodeError("the server has closed the connection", "ECONNRESET");
 
         socket.unref();
-        // Node.js 20 makes a new handle for each address of a host that it tries, and forgets the
-        // `unref` (`kReinitializeHandle` in `lib/net.js`). The socket would keep the process alive.
+        // Call `unref` again once connected. Node.js 20 makes a new handle for each address of a
+        // host that it tries, and the new handle loses the `unref` (`kReinitializeHandle` in
+        // `lib/net.js`). The socket would otherwise keep the process alive.
         socket.on("connect", () => socket.unref());
         socket.on("end", () => this.reset(closed()));
         socket.on("close", () => this.close(closed()));
-        // If all addresses of a host fail, Node.js 20 emits an `AggregateError` without a message
-        // (`internalConnectMultiple` in `lib/net.js`). The user would not learn the reason.
+        // Report the last inner error of an `AggregateError`. If all addresses of a host fail,
+        // Node.js 20 emits one without a message (`internalConnectMultiple` in `lib/net.js`), so
+        // the user would not learn the reason.
         return socket.on("error", (error) =>
             this.close(nodeError((error as AggregateError).errors?.at(-1) ?? error)),
         );

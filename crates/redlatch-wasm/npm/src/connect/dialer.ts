@@ -12,7 +12,10 @@ const BACKOFF_STEP_MS = 5;
 const MAX_BACKOFF_MS = 100;
 /** How much longer than its last handshake a healthy node may take for the next. */
 const MARGIN_MS = 1000;
-/** A longer handshake most likely means that the process was frozen. */
+/**
+ * Caps the measured duration of a handshake. A longer duration most likely means that the process
+ * was frozen.
+ */
 const MAX_HANDSHAKE_MS = 10_000;
 
 interface Attempt {
@@ -97,13 +100,17 @@ export class Dialer {
         const { error, at } = this.failure;
         if (!(error instanceof AuthError)) return this.#backoffLeft() > 0 ? error : undefined;
 
-        // An authentication failure ends a call, so the command waits for the next authentication,
-        // which may succeed. But releases that are retried after failed calls must not each trigger
-        // one.
+        // After an authentication failure, don't fail fast: that error would end the call, and the
+        // next authentication may succeed. The exception is a release shortly after the failure.
+        // Failed calls retry their releases, and each retry must not trigger another
+        // authentication.
         return isRelease && since(at) < MARGIN_MS ? error : undefined;
     }
 
-    /** Rate-limits reconnects from a responsive server, since its address may lead back to it. */
+    /**
+     * Returns `true` if the link may drop a responsive connection now, in order to reconnect. This
+     * is rate-limited, because the address may lead to the same server again.
+     */
     takeReplacement(): boolean {
         if (since(this.#replacedAt) < REPLICA_PAUSE) return false;
 
@@ -111,7 +118,11 @@ export class Dialer {
         return true;
     }
 
-    /** A gateway may have accepted the connection during an outage, and never forward it. */
+    /**
+     * Returns `true` if an attempt is stuck after its TCP handshake, so that a second attempt is
+     * worthwhile. A gateway may have accepted the connection during an outage, and never forward
+     * it.
+     */
     #mayBeForgotten({ step, begunAt }: Attempt): boolean {
         return (step === "tls" || step === "login") && since(begunAt) >= this.hungAfterMs;
     }

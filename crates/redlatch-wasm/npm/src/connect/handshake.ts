@@ -32,8 +32,8 @@ export function greeting({ username, password }: Auth, database: number): string
 /** Throws unless the connection can be used after this reply. */
 export function checkReply([command, argument]: readonly string[], reply: Reply | NodeError): void {
     const error = reply instanceof NodeError ? reply : undefined;
-    // In protected mode, Redis 7.2 adds a page of advice, most of it to turn the protection off
-    // (`clientAcceptHandler` in `networking.c`).
+    // Shorten the message. In protected mode, Redis 7.2 adds a page of advice, most of it to turn
+    // the protection off (`clientAcceptHandler` in `networking.c`).
     if (error?.code === "DENIED") {
         throw new NodeError(error.message.replace(/ because.*/, ""), "DENIED");
     }
@@ -47,7 +47,8 @@ export function checkReply([command, argument]: readonly string[], reply: Reply 
         return;
     }
 
-    // Locks need neither `PING` nor `ROLE`, because a replica rejects writes anyway.
+    // Tolerate a server that forbids or lacks `PING` or `ROLE`. Locks need neither command, because
+    // a replica rejects writes anyway.
     if (error && !/NOPERM|unknown command/.test(error.message)) throw error;
     if (command !== "ROLE" || !Array.isArray(reply)) return;
 

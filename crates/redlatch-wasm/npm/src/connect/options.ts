@@ -51,7 +51,10 @@ export interface Credentials {
     readonly password: string;
 }
 
-/** How long `connect` and `close` wait, and a server may take for a handshake. @internal */
+/**
+ * How long `connect` and `close` wait at most. Also the default timeout for each handshake with a
+ * server. @internal
+ */
 export const CONNECT_TIMEOUT_MS = 2000;
 
 /** IDs for the functions and instances in options, which are compared by identity. */
@@ -111,9 +114,9 @@ function problemOf(addresses: readonly Address[], options: ConnectOptions): stri
     if (token && overRest.every(({ auth }) => auth.password)) {
         return "the address has a token already; leave out that, or the option `token`";
     }
-    // In ioredis 5.11, the option `tls` alone turns TLS on (`connectors/StandaloneConnector.js`),
-    // so its users may pass it with redis://. Here only the address turns TLS on, and ignoring the
-    // option would send the password in the clear.
+    // Refuse `tls` without a TLS address. In ioredis 5.11, the option `tls` alone turns TLS on
+    // (`connectors/StandaloneConnector.js`), so its users may pass it with redis://. Here only the
+    // address turns TLS on, and ignoring the option would send the password in the clear.
     if (tls && !addresses.some(({ isTls }) => isTls)) {
         return "the option `tls` needs an address that begins with rediss";
     }

@@ -9,8 +9,8 @@ export interface SentinelReply {
     /** `place` as a string. */
     readonly name: string;
     /**
-     * Grows with each failover, but restarts at 0 in a new configuration file. Missing if the user
-     * lacks the ACL permission to query it.
+     * The configuration epoch. It grows with each failover, but restarts at 0 in a new
+     * configuration file. Missing if the user lacks the ACL permission to query it.
      */
     readonly epoch: number | undefined;
     readonly isDown: boolean;
@@ -19,7 +19,7 @@ export interface SentinelReply {
     readonly hasSwitched?: boolean;
 }
 
-/** Has an entry for each listed sentinel. */
+/** The latest reply of each listed sentinel, or `undefined` if that sentinel has none. */
 export type Replies = readonly (SentinelReply | undefined)[];
 
 /**
@@ -32,13 +32,15 @@ export function choose(latest: Replies, followed: SentinelReply | undefined): Se
     const hasEpochs = replies.every((it) => it.epoch !== undefined);
     const epoch = (it: SentinelReply): number => (hasEpochs ? Number(it.epoch) : 0);
 
-    // A sentinel that is left over from an earlier set-up keeps its high epoch for ever.
+    // Ignore a sentinel that names an unusable server against the majority, whatever its epoch. A
+    // sentinel that is left over from an earlier set-up keeps its high epoch for ever.
     const isOutvoted = (it: SentinelReply): boolean => agreed !== undefined && agreed !== it.name;
     const isUsable = (it: SentinelReply): boolean => !it.isDown && !it.isReplica;
     const credible = replies.filter((it) => isUsable(it) || !isOutvoted(it));
     const best = highest(highest(credible, epoch), (it) => votes(latest, it.name));
 
-    // Without a majority, the up-to-date sentinels may be the unresponsive ones.
+    // Without a majority, stay with `followed` unless a reply names a newer, usable primary. The
+    // sentinels that replied may be stale, while the up-to-date ones are unresponsive.
     if (followed && !agreed) {
         const known = hasEpochs ? followed.epoch : undefined;
         const isNewer = (it: SentinelReply) =>
@@ -54,7 +56,10 @@ export function agreedOn(latest: Replies): string | undefined {
     return latest.find((it) => it && 2 * votes(latest, it.name) > latest.length)?.name;
 }
 
-/** A replica gets no votes, because it cannot grant a lock. */
+/**
+ * Counts the sentinels that name this server. A sentinel that reports it as a replica does not
+ * count, because a replica cannot grant a lock.
+ */
 function votes(latest: Replies, name: string): number {
     return latest.filter((it) => it?.name === name && !it.isReplica).length;
 }

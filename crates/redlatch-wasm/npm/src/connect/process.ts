@@ -6,9 +6,9 @@ declare const process: { on(event: "exit", listener: () => void): void };
 
 const reasons = new Set<object>();
 /**
- * Keeps the process alive in place of timers that a test has mocked. With `mock.timers` of
- * `node:test`, no real timer is left, so Node.js would exit in the middle of a call. "a script
- * stays for its call, and then ends" in connect.test.js shows that.
+ * A `MessagePort` that keeps the process alive when a test has mocked the timers. With
+ * `mock.timers` of `node:test`, no real timer is left, so Node.js would exit in the middle of a
+ * call. "a script stays for its call, and then ends" in connect.test.js shows that.
  */
 let port: unknown;
 let timers: { readonly start: unknown; readonly areMocks: boolean } | undefined;
@@ -50,13 +50,17 @@ export function callAtExit(listener: () => void, isCalled: boolean): void {
     exitListeners.add(listener);
 }
 
-/** The port costs a few percent of each lock's time, so it is used only with mocked timers. */
+/**
+ * Returns `true` if a test has mocked the timers of Node.js. Only then is `port` used, because it
+ * costs a few percent of each lock's time.
+ */
 function hasMockTimers(): boolean {
     if (timers?.start === setTimeout) return timers.areMocks;
 
     const timer = setTimeout(() => {});
     clearTimeout(timer);
-    // A real timer of Node.js 20 has `_idleTimeout` (`lib/internal/timers.js`), and a mock has not.
+    // A real timer of Node.js 20 has `_idleTimeout` (`lib/internal/timers.js`), and a mocked timer
+    // does not.
     timers = { start: setTimeout, areMocks: isNode() && !("_idleTimeout" in Object(timer)) };
     return timers.areMocks;
 }

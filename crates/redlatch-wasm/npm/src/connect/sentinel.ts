@@ -13,9 +13,15 @@ import { Subscriber } from "./subscribe.js";
 import { within } from "./ticks.js";
 import type { Place } from "./url.js";
 
-/** A sentinel pings its primary each second. By default, it takes 30 s to declare it down. */
+/**
+ * The primary counts as down if it has not replied to a sentinel's ping for this long. A sentinel
+ * pings each second, but by default takes 30 s to declare its primary down.
+ */
 const DOWN_MS = 3000;
-/** The backoff after a sentinel has denied `SENTINEL MASTER`. Each denial goes into its ACL log. */
+/**
+ * How long to stop sending `SENTINEL MASTER` after a sentinel has denied it, because each denial
+ * goes into the sentinel's ACL log.
+ */
 const REFUSAL_BACKOFF_MS = 60_000;
 const AUTH_HINT =
     " (sentinels have their own login, which is set by `?sentinel_username=…&sentinel_password=…`)";
@@ -63,7 +69,8 @@ export class Sentinel {
 
     close(): void {
         this.#link.close();
-        // A reply may have arrived that `poll` has not seen yet.
+        // Keep `poll` from subscribing after the close: it may still process a reply that has
+        // already arrived.
         this.#needsSubscription = false;
     }
 
@@ -109,9 +116,10 @@ function parseReply([host, port]: readonly Reply[], state: readonly Reply[]): Se
     const fields = new Map<unknown, unknown>();
     for (let at = 0; at < state.length; at += 2) fields.set(state[at], state[at + 1]);
 
-    // The leader of a failover has the new epoch, but describes the former primary for a second
-    // (`sentinelGetCurrentMasterAddress` in `sentinel.c` of Redis 7.2 names the new one sooner).
-    // Without this check, the new primary would count as down.
+    // Use the health fields of `state` only if they describe the server at this address. For a
+    // second, the leader of a failover has the new epoch, but still describes the former primary
+    // (`sentinelGetCurrentMasterAddress` in `sentinel.c` of Redis 7.2 names the new primary
+    // sooner). Without this check, the new primary would count as down.
     const isDescribed = fields.get("ip") === host && fields.get("port") === port;
     const place = { host: `${host}`, port: Number(port) };
     const epoch = Number(fields.get("config-epoch"));

@@ -16,7 +16,10 @@ import type { Auth, Place } from "./url.js";
 const INTERVAL_MS = 1000;
 /** How long a new connection waits for the other sentinels after the first reply. */
 const AFTER_FIRST_MS = 200;
-/** The wait after a majority agrees. The leader of a failover may still have newer information. */
+/**
+ * How long a new connection waits for the other sentinels once a majority agrees. One of them may
+ * be the leader of a failover, and have newer information.
+ */
 const AFTER_MAJORITY_MS = 20;
 
 export class Sentinels {
@@ -33,8 +36,8 @@ export class Sentinels {
     /** The previous choice, so that a broken connection does not lead back to a former primary. */
     #followed: SentinelReply | undefined;
     /**
-     * After a failed attempt, the next one ignores `#followed`: the sentinels may have been
-     * rebuilt.
+     * Whether the last attempt to connect failed. If so, the next attempt ignores `#followed`,
+     * because the sentinels may have been rebuilt.
      */
     #hasFailed = false;
 
@@ -58,7 +61,8 @@ export class Sentinels {
             const missing = this.#sentinels.filter((it) => !it.latest);
             const connection = await this.#openChosen(replies, race, onStep);
 
-            // A slow sentinel may have reported a new primary during the handshake.
+            // Choose again if a slow sentinel replied during the handshake: it may have reported a
+            // new primary.
             if (missing.some((it) => it.latest)) this.#leaveFormerPrimaries();
             return connection;
         } finally {
@@ -87,7 +91,8 @@ export class Sentinels {
                 errors.set(reply.name, explained(`the primary ${reply.name}: `, error));
                 throw error;
             });
-        // Only `SENTINEL MASTER` shows that a sentinel names a replica (`role-reported` in
+        // If a server turned out to be a replica when we connected, record that in the replies that
+        // name it. Only `SENTINEL MASTER` shows that a sentinel names a replica (`role-reported` in
         // `sentinel.c` of Redis 7.0.15), and the user may lack the ACL permission for it. Without
         // this correction, `choose` would stay with the replica.
         const corrected = (it: SentinelReply | undefined): SentinelReply | undefined =>
@@ -177,8 +182,8 @@ async function pollAll(sentinels: readonly Sentinel[]): Promise<Replies> {
 
 /** Returns one error for attempts that have all failed. */
 function joinErrors(errors: readonly NodeError[]): NodeError {
-    // An authentication or ACL error in the message would end the call, although the other servers
-    // may recover.
+    // Leave out authentication and ACL errors, unless there are no others. Such an error in the
+    // message would end the call, although the other servers may recover.
     const outages = errors.filter((it) => !(it instanceof AuthError) && it.code !== "NOPERM");
     const [first, ...others] = outages.length > 0 ? outages : errors.slice(0, 1);
     return explained("", first, others.map(({ message }) => `; ${message}`).join(""));

@@ -13,7 +13,10 @@ import { Sentinels } from "./sentinels.js";
 import { Subscriber } from "./subscribe.js";
 import type { Address, Place } from "./url.js";
 
-/** Small hosting plans allow 30 connections. */
+/**
+ * Warn when one address and user has this many separate connections. Small hosting plans allow only
+ * 30.
+ */
 const MANY_CONNECTIONS = 20;
 
 /** Keyed by `sharingKey`. A server lives for as long as a client or a socket refers to it. */
@@ -60,7 +63,8 @@ class Server implements Health {
             openAt(places[0] as Place, settings, signal, onStep);
 
         this.link = new Link(this.#open);
-        // The next connection may lead to another server.
+        // End the subscriptions together with the link's connection, because its next connection
+        // may lead to another server.
         this.link.onDisconnect = () => {
             for (const subscriber of this.#subscribers.splice(0)) subscriber.close();
         };

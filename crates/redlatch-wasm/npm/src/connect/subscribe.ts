@@ -10,7 +10,8 @@ import { within } from "./ticks.js";
 /** A connection with a reply outstanding for this long counts as dead. */
 const REPLY_TIMEOUT_MS = 5000;
 /**
- * Channels stay until their connection ends, because `UNSUBSCRIBE` needs another ACL permission.
+ * How many channels one connection may subscribe to in its lifetime. A channel stays subscribed
+ * until the connection ends, because `UNSUBSCRIBE` needs another ACL permission.
  */
 const MAX_CHANNELS = 1024;
 

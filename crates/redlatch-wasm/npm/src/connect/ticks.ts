@@ -1,11 +1,15 @@
 // Timeouts count timer ticks, not elapsed time. So a blocked event loop or a frozen process uses up
-// only one tick, and reads the replies that have arrived before it times a server out.
+// only one tick. The client then reads the replies that arrived meanwhile, instead of timing out a
+// healthy server.
 import { type Timer, keepProcess, wakeAfter } from "../base/clock.js";
 import { NodeError } from "../base/error.js";
 
 export const TICK_MS = 100;
 
-/** Returns the ms since a `Date.now()`. A clock that is set back must not prolong a backoff. */
+/**
+ * Returns the ms since `time`, a value of `Date.now()`. The result is an absolute value, so that a
+ * clock that is set back does not prolong a backoff.
+ */
 export function since(time: number): number {
     return Math.abs(Date.now() - time);
 }

@@ -1,7 +1,7 @@
 // Parses addresses as `node/url.rs` of the Rust driver does; `tests/addresses.txt` tests both.
 //
-// Errors never quote an address, which may contain a password. For the same reason, an `@` is
-// refused where none belongs: what comes before it may be a part of a password, and not a host.
+// Errors never quote an address, which may contain a password. For the same reason, a misplaced `@`
+// is refused. The text before it may be part of a password, and must not be taken for a host.
 import { CONNECTION_STRING, WITHOUT_TLS } from "../base/constants.js";
 import { InvalidRequestError } from "../base/error.js";
 import { addressOf, isLoopback, placeOf } from "../nodes/address.js";
@@ -74,7 +74,7 @@ export function parseAddresses(given: unknown, binding?: unknown): Address[] {
                 `\`connect\` needs an address such as "redis://localhost", and got ${kind}; if it comes from an environment variable, set that`,
             );
         }
-        // A comma also separates the hosts of sentinels.
+        // Split only before a scheme, because a comma also separates the hosts of sentinels.
         return text.replace(/^[\s,]+|[\s,]+$/g, "").split(/[\s,]+(?=[a-z+]+:\/)/i);
     });
 
@@ -97,7 +97,7 @@ function parseAddress(text: string, hasBinding: boolean): Address {
         );
     }
 
-    // `unix:/path` is valid with a single slash. A URL ignores tabs and line breaks.
+    // Accept `unix:/path` with a single slash. Remove tabs and line breaks, as a URL parser does.
     const form = /^([^:]*):(?:\/\/|(?<=unix:)(?=\/))(.*)$/is;
     const [, scheme, rest = ""] = form.exec(text.replace(/[\t\r\n]/g, "")) ?? [];
     if (/;.*:\/\//.test(rest)) {
@@ -148,9 +148,9 @@ function partsOf(text: string, kind: "server" | "socket" | "sentinels", isTls: b
     const hasPasswordInPath = path.includes("@") && kind !== "socket";
     if (hasPasswordInQuery || hasPasswordInPath || fragment.includes("@")) throw new Error(ENCODE);
 
-    // ioredis 5.11 treats each parameter as an option (`parseURL` in `utils/index.js`), so its
-    // clients with this address prefix their keys. Ignoring the prefix would give each lock a
-    // second key, and so two holders.
+    // Refuse `keyPrefix` instead of ignoring it. ioredis 5.11 treats each parameter as an option
+    // (`parseURL` in `utils/index.js`), so an ioredis client with this address prefixes its keys.
+    // If we ignored the prefix, each lock would have two keys, and could have two holders.
     if (query.some(([key]) => key === "keyPrefix")) {
         throw new Error("pass `keyPrefix` as an option of `connect`, and not in the address");
     }
@@ -293,7 +293,7 @@ function withDots(host: string): string {
     return `::ffff:${numbers.flatMap((number) => [number >> 8, number & 255]).join(".")}`;
 }
 
-/** A number in the query overrides the one in the path. */
+/** Returns the database number. A number in the query overrides the number in the path. */
 function databaseOf(parts: Parts, inPath: string): number {
     const inQuery = parameter(parts, "db") ?? parameter(parts, "database") ?? "";
     const numbers = [inQuery, inPath.replace(/^\/+/, "")].filter(Boolean);
@@ -307,7 +307,8 @@ function unusedOf({ query, fragment, isTls }: Parts, used: readonly string[]): s
     const known = ["protocol", "db", "database", ...used];
     const unused = query
         .filter(([key]) => !known.includes(key))
-        // Do not quote any other name, which may be part of a password.
+        // Quote a name only if it looks like a parameter's name. Anything else may be part of a
+        // password.
         .map(([key]) => (/^[a-z_]{0,40}$/.test(key) ? `\`${key}\`` : "an unknown parameter"));
     return fragment && !isTls ? [...unused, "what follows `#`"] : unused;
 }

@@ -9,7 +9,7 @@ interface Extensible<Lock> {
     extend(duration: number): Promise<Lock>;
 }
 
-/** A timer cannot wait much longer than these 24 days. */
+/** The longest delay for a timer: about 23 days, which is close to the limit of `setTimeout`. */
 const MAX_DELAY_MS = 2e9;
 
 export class Renewal<Lock extends Extensible<Lock>> {
@@ -33,7 +33,8 @@ export class Renewal<Lock extends Extensible<Lock>> {
     }
 
     /**
-     * Stops renewing. Reports an expiry whose timer could not fire because the routine blocked it.
+     * Stops renewing. Reports a loss if the lock has expired by now: the routine may have blocked
+     * the event loop, so that the expiry timer could not fire.
      */
     end(): void {
         if (this.#timeLeft() <= 0) this.#expire();

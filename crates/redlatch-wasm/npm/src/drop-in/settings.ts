@@ -57,9 +57,9 @@ export function lockOptions(settings: Settings, clients: number, duration: numbe
     const delay = atLeastZero(retryDelay);
     const jitter = atLeastZero(retryJitter);
 
-    // Programs treat any failure as a busy lock, and a single server has no other server to fall
-    // back on. With several servers, a long timeout would delay each "busy" result while one server
-    // hangs.
+    // Give a single server a long timeout: programs treat any failure as a busy lock, and there is
+    // no other server to fall back on. With several servers, keep the default, because a long
+    // timeout would delay each "busy" result while one server hangs.
     const ofSingle = Math.min(Math.max(duration / 2, MIN_TIMEOUT_MS), MAX_TIMEOUT_MS);
     const nodeTimeout = settings.nodeTimeout ?? (clients === 1 ? ofSingle : undefined);
 
@@ -78,7 +78,7 @@ export function retryDelayOf({ retryDelay, retryJitter }: Settings): number {
     return atLeastZero(retryDelay + Math.floor((Math.random() * 2 - 1) * retryJitter));
 }
 
-/** node-redlock treats a negative number as 0, and also NaN, as from an unset variable. */
+/** Turns a negative number or NaN (as from an unset variable) into 0, as node-redlock does. */
 function atLeastZero(value: number): number {
     return Math.max(value, 0) || 0;
 }

@@ -7,7 +7,10 @@ import type { Node, Reply } from "../base/node.js";
 import type { Keys } from "./keys.js";
 import { Scripts, lacks } from "./scripts.js";
 
-/** A run's lock with at least this ttl belongs to a winner, and is not a claim. */
+/**
+ * A lock on a job's run with at least this ttl is a winner's lock, and not a short *claim*: see
+ * recipes/contest.ts.
+ */
 const BEYOND_CLAIM_MS = 10_000;
 
 export class MemoryNode implements Node {
@@ -19,7 +22,10 @@ export class MemoryNode implements Node {
     readonly #scripts: Scripts;
     /** The keys of the job runs that the client has tried to claim. */
     readonly #runs = new Set<string>();
-    /** Runs with a claim in progress. They are exempt from an outage, or they would wait it out. */
+    /**
+     * The keys of the runs with a claim in progress. Their commands succeed even while `isDown` is
+     * set, because the call would otherwise wait for the outage to end.
+     */
     readonly #claiming = new Set<string>();
 
     constructor(clock: TimeSource) {
@@ -68,12 +74,13 @@ export class MemoryNode implements Node {
         const [key = ""] = keys;
         this.#failIfDown(key);
 
-        // The winner ends its claim with an extension, and its rivals by reading the key.
+        // A claim is over when the winner extends it, or when a client that lost reads the key.
         if (sha1 === EXTEND || sha1 === INSPECT) this.#claiming.delete(key);
 
         const reply = this.#scripts.run(sha1, keys, args);
 
-        // `inspect` also reads the fence, which is a second key, unless the client is `plain`.
+        // Tell a competing client's read from the application's `inspect` by the number of keys.
+        // Unless the client is `plain`, `inspect` also reads the fence, which is a second key.
         const isRival = sha1 === INSPECT && keys.length === 1 && this.#runs.has(key);
         return isRival ? asWinner(reply) : reply;
     }
@@ -94,7 +101,10 @@ export class MemoryNode implements Node {
     }
 }
 
-/** Makes a run's lock look like a winner's lock. A rival would wait for a claim to expire. */
+/**
+ * Raises the ttl in the reply, so that a run's lock looks like a winner's lock. A competing client
+ * would otherwise take it for a claim, and wait for it to expire.
+ */
 function asWinner([holder = null, ttl, fence = 0]: Reply[]): Reply {
     const hasEnded = [DONE_MARK, REVOKED_MARK].some((mark) => `${holder}`.endsWith(mark));
     const left = Number(ttl);

@@ -1,8 +1,9 @@
 // In-memory versions of the scripts in `redlatch-core/src/wire/lua`, which document their arguments
 // and replies. `test/fake.test.js` compares the two.
 //
-// This node is the only one, and shares its client's clock. So no fence needs a seal, and no
-// proposal a correction. It has no restart guard and no queues: waiters poll.
+// This node is the only one, and shares its client's clock. So a fence never has to be stored on
+// other nodes (sealed), and a proposed fence never has to be corrected. The node has no restart
+// guard and no queues: waiters poll.
 import * as constants from "../base/constants.js";
 import { DONE_MARK } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
@@ -18,7 +19,10 @@ const NEVER = -1;
 const MICROS_PER_MS = 1000;
 const MICROS_PER_SECOND = 1_000_000;
 
-/** The argument by which a release says that its client waits, and for how many ms. */
+/**
+ * Matches the argument of a release whose client goes on waiting for the lock, and captures for how
+ * many ms.
+ */
 const WAITS = /^[lop](\d+)\//;
 
 interface Fence {
@@ -50,7 +54,8 @@ export class Scripts {
     }
 
     run(sha1: string, keys: string[], args: string[]): Reply[] {
-        // The other keys belong to these locks, or to the restart guard.
+        // Keep only the lock keys. The `redlatch:` keys hold metadata of these locks, or of the
+        // restart guard.
         const locks = keys.filter((key) => !key.startsWith("redlatch:"));
         const [lock = ""] = locks;
 
@@ -202,7 +207,10 @@ export class Scripts {
         return [wasReader ? ACCEPTED : REJECTED];
     }
 
-    /** Only the lock's key keeps writers out, so it lives as long as the last reader. */
+    /**
+     * Stores the readers, and makes the lock's key live as long as the last of them, because only
+     * that key keeps writers out.
+     */
     #storeReaders(lock: string, readers: Keys<true>): void {
         const left = readers.longestTimeLeft();
         if (left === undefined) {
@@ -214,7 +222,10 @@ export class Scripts {
         this.keys.set(lock, READERS, Math.max(left, 1));
     }
 
-    /** The fence outlives its readers, or the next reader to join them would get a higher fence. */
+    /**
+     * Stores the readers' fence until after the last reader expires. If the fence expired sooner,
+     * the next reader to join them would get a higher fence.
+     */
     #storeFenceOfReaders(lock: string, number: number, retention: number): void {
         const readersEnd = this.now() + this.keys.timeLeft(lock);
         const until = Math.max(timeOf(number), readersEnd) + retention;
@@ -252,7 +263,10 @@ export function lacks(what: string): NodeError {
     return new NodeError(`the test double lacks ${what}; test this call with a real Redis`);
 }
 
-/** The first reader after a writer raises the fence, and readers that overlap share it. */
+/**
+ * Returns a new reader's fence. The first reader after a writer raises the fence, and readers that
+ * overlap share one fence.
+ */
 function fenceOfReader(last: Fence | null, proposal: number, hasReaders: boolean): number {
     if (last === null) return proposal;
     if (last.isOfReaders && hasReaders) return last.number;

@@ -5,7 +5,10 @@ import type { Hold } from "./hold.js";
 
 /** A timer that is overdue by this much was cancelled with its request. */
 const OVERDUE_MS = 60_000;
-/** The threshold for a lock that is not awaited. A false positive only costs a release retry. */
+/**
+ * Replaces `OVERDUE_MS` for a lock that the application is not waiting for. It can be short,
+ * because freeing such a lock by mistake only loses a retry of its release.
+ */
 const BRIEFLY_OVERDUE_MS = 1000;
 /** How many timers each new lock checks, round-robin. */
 const MAX_CHECKS = 8;
@@ -32,7 +35,8 @@ export function forgetAbandoned(): void {
         timers.delete(lock);
 
         const maxOverdue = lock.isAwaited ? OVERDUE_MS : BRIEFLY_OVERDUE_MS;
-        // A later request may still extend or release a lock that is held.
+        // Keep a held lock for its ttl as well, because a later request may still extend or release
+        // it.
         const mayBeInUse = Date.now() - due < maxOverdue + (lock.isHeld ? lock.longestTtl : 0);
         if (mayBeInUse) timers.set(lock, due);
         else lock.forget();

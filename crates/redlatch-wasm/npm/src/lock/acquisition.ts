@@ -38,9 +38,11 @@ export class Acquisition implements Waiter {
     #isContended = false;
     /** The deadline of the in-flight attempt. Tracked only over HTTP. */
     #attemptEndsAt = Infinity;
-    /** The nonce in hex, once the lock is a waiter. */
+    /** The nonce in hex. Empty until the call has registered for notifications. */
     #waiterId = "";
-    /** Rejects a failed acquire that is waiting for its releases. */
+    /**
+     * Set while a failed acquire waits for its releases. Calling it rejects the caller's promise.
+     */
     #afterCleanup: (() => void) | undefined;
 
     constructor(hold: Hold, call: Call, attempts: Attempts) {
@@ -61,7 +63,7 @@ export class Acquisition implements Waiter {
         return new Promise((resolve, reject) => {
             this.#resolvers = { resolve, reject };
             try {
-                // A signal that has aborted already never calls its listeners.
+                // Check the signal first: one that has already aborted never calls its listeners.
                 if (signal?.aborted) throw signal.reason;
 
                 const nonceBytes = 16;
@@ -133,7 +135,8 @@ export class Acquisition implements Waiter {
         if (!error) return;
         if (this.#hasSpentDefaultBudget()) noteSpentBudget(error);
 
-        // An attempt that was cut short is not a valid sample for the window.
+        // Report the attempt to admission control, unless the wait's deadline cut it short. Such an
+        // attempt is not a valid sample.
         if (kind !== EventKind.FailedDeadline) this.#noteVerdict(votes);
         this.#fail(error);
     }
@@ -209,10 +212,12 @@ export class Acquisition implements Waiter {
         this.attempts.end();
         this.#afterCleanup = () => this.#stopListening().reject(error);
 
-        // If the wait timed out during an attempt, the votes belong to an earlier attempt.
+        // If the wait timed out during an attempt, the votes belong to an earlier attempt, and so
+        // do not show which nodes have a key.
         const isCutShort = context.clock.performance() >= this.#attemptEndsAt;
-        // AWS Lambda may freeze the process before it has sent the releases, and the keys would
-        // then block the lock until they expire: see "Frozen functions" in lifetime.ts.
+        // Over HTTP, wait for the releases unless `waitUntil` takes them over. AWS Lambda may
+        // freeze the process before it has sent them, and the keys would then block the lock until
+        // they expire: see "Frozen functions" in lifetime.ts.
         const mayLeaveKeys = context.isHttp && (isCutShort || error.votes.some(mayHaveKey));
         const waitsForReleases =
             this.#call.extras.cleansUpFirst || (mayLeaveKeys && !lifetime.keepRequest());
@@ -232,8 +237,9 @@ export class Acquisition implements Waiter {
         this.#waiterId = hex(nonce);
         this.hold.context.notifications.add(this.#waiterId, this);
 
-        // The subscriptions may have changed during the attempt, before this lock was a waiter. Use
-        // a microtask, because the module is still reporting its event.
+        // Tell the module the current subscriptions: they may have changed during the attempt,
+        // before this call was registered. Use a microtask, because the module is still reporting
+        // its event.
         queueMicrotask(() => this.listen());
     }
 }

@@ -1,4 +1,5 @@
-// Holds the slots of one acquire. Each attempt takes a slot in its client's window.
+// Admission control for the attempts of one acquire. Each attempt takes a slot in its client's
+// window: see client/admission.ts.
 //
 // The state machine knows nothing of slots: it starts a retry when its timer fires. So this class
 // delays the timer until a slot is free.
@@ -30,7 +31,8 @@ export class Attempts {
 
     /**
      * Notes that an attempt has sent a command. If a node's notification triggered the attempt, the
-     * attempt has no slot: the node reserves the lock too briefly to wait for one.
+     * attempt runs without a slot. The node reserves the lock only briefly, so there is no time to
+     * wait for a slot.
      */
     noteSent(nodeTimeout: number): void {
         this.#begunAt ??= this.#call.context.clock.performance();
@@ -48,7 +50,10 @@ export class Attempts {
         this.#freeSlot();
     }
 
-    /** Frees the slot of an attempt that has no outcome, unless the attempt still needs it. */
+    /**
+     * Frees the slot before the attempt has a verdict, unless `use` says that a majority still owes
+     * a reply.
+     */
     settle(use: SlotUse): void {
         if (use === SlotUse.InFlight || this.#begunAt === undefined) return;
         if (use === SlotUse.Replied && this.#slot) {
@@ -63,7 +68,10 @@ export class Attempts {
         this.end();
     }
 
-    /** Ends the acquire. An attempt that is cut short keeps its slot until it is settled. */
+    /**
+     * Ends the acquire. If an attempt is still in flight, it keeps its slot until `settle` frees
+     * it.
+     */
     end(): void {
         this.#isOver = true;
         this.#wakeWithoutSlot();
@@ -79,7 +87,7 @@ export class Attempts {
         if (needsNoSlot) return wake();
 
         const proceed = ({ slot }: Admission): void => {
-            // The timer may have been delivered or replaced during the wait.
+            // Give the slot back if, while we waited for it, the timer was delivered or replaced.
             const isStale = this.#delayedWake !== wake;
             if (isStale) return slot?.window.leave(slot);
 

@@ -22,8 +22,8 @@ let hasWarned = false;
 
 /**
  * Passes work to `waitUntil`, and returns `true` if it was accepted. If `waitUntil` throws, as
- * `ctx.waitUntil` does without its `ctx`, the caller proceeds as if it were unset: the job may be
- * done already.
+ * `ctx.waitUntil` does without its `ctx`, this warns and returns `false`, as if `waitUntil` were
+ * unset. It does not rethrow, because the application's job may be done already.
  */
 export function keepAlive(waitUntil: LockOptions["waitUntil"], work: Promise<void>): boolean {
     try {
@@ -103,8 +103,9 @@ export class Lifetime {
     }
 
     /**
-     * Makes the lock outlive a caller that disconnects. A lock that is not renewed may be left to
-     * expire on purpose, so it is passed to `waitUntil` only when the caller's signal aborts.
+     * Keeps the lock's work running if the Worker's caller disconnects. A renewed lock is passed to
+     * `waitUntil` immediately. Any other lock may be left to expire on purpose, so it is passed
+     * only when `signal` aborts.
      */
     outliveCaller(isRenewed: boolean, signal: Signal | undefined): void {
         if (!this.#waitUntil || this.#sender.lock === undefined) return;

@@ -77,7 +77,10 @@ export class LockLoop implements Output {
         this.hold.context.windows.of(this.#names).noteLateReply(nodeTimeout);
     }
 
-    /** Replaces the lock's timer. A busy client may delay the timer of an acquire. */
+    /**
+     * Replaces the lock's timer. If the timer starts a retry of an acquire, its callback may have
+     * to wait for a slot: see `Attempts.pace`.
+     */
     wakeAfter(ms: number): void {
         const { context, lifetime } = this.hold;
         clearTimeout(lifetime.timer);

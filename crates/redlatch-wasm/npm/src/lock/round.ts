@@ -76,7 +76,7 @@ export class Round {
     #controller: AbortController | undefined;
     #timer: Timer | undefined;
     #pending = 0;
-    /** The backlogs of the nodes that reply in order, and have a release pending. */
+    /** For each node that replies in order and has not yet replied to this release, its backlog. */
     readonly #backlogs: (Backlog | undefined)[] = [];
     #hasTimedOut = false;
     /** Set while the application waits for the release's outcome. */
@@ -93,7 +93,8 @@ export class Round {
     }
 
     /**
-     * Returns the options for `Node.send`. Only nodes that may spread them pay for an own getter.
+     * Returns the options for `Node.send`. A node that ignores the signal gets the round itself,
+     * which is cheaper. Any other node may spread its options, and so gets `SendOptions`.
      */
     optionsFor(peer: Peer): { readonly signal: Signal } {
         if (!peer.needsSignal()) return this;
@@ -103,7 +104,8 @@ export class Round {
     }
 
     /**
-     * Starts the timer. For a release, or a round with a recorder, the timer is already running.
+     * The signal that aborts when the round times out. Reading it starts the round's timer, unless
+     * that is already running, as it is for a release or a round with a recorder.
      */
     get signal(): Signal {
         this.#controller ??= this.#platform.newController();
@@ -148,9 +150,10 @@ export class Round {
         if (this.isRelease) {
             this.#timeOutAfter(RELEASE_STEPS, Math.ceil(this.timeout / RELEASE_STEPS));
         } else {
-            // Node.js 20 counts a timer's delay and its start in whole ms, so it can fire up to
-            // 2 ms early (`insert` in `lib/internal/timers.js`). An abort before the module's
-            // deadline would end a wait as an outage.
+            // Add a margin for rounding. Node.js 20 counts a timer's delay and its start in whole
+            // ms, so it can fire up to 2 ms early (`insert` in `lib/internal/timers.js`). If the
+            // requests were aborted before the module's deadline, a wait that has merely run out
+            // would be reported as an outage.
             const roundingMs = 2;
             this.#timeOutAfter(1, this.timeout + roundingMs);
         }
@@ -161,8 +164,9 @@ export class Round {
         const repliesBefore = this.#backlogs.map((backlog) => backlog?.replies);
 
         this.#timer = this.#platform.wakeAfter(ms, () => {
-            // A node that is still replying to earlier commands is not late: the client has sent
-            // more than it can read in time. The timeout restarts, in two halves.
+            // Restart the timeout, as two timers of half its length, if a node is still replying to
+            // earlier commands. Such a node is not late: the client has sent more than it can read
+            // in time.
             const isCatchingUp = this.#backlogs.some(
                 (backlog, node) => backlog && backlog.replies > (repliesBefore[node] ?? Infinity),
             );

@@ -1,7 +1,8 @@
 // The built-in modules of Node.js, which the Node.js build uses in place of imports and globals.
 //
-// Either way to load them can throw. A bundle that is an ES module has no `require`. Node.js before
-// 20.16, Deno before 2.1 (denoland/deno#26833) and Bun before 1.2.6 (oven-sh/bun#12161) have no
+// Each module is loaded by `process.getBuiltinModule`, or else by `require`, because either may be
+// missing. A bundle that is an ES module has no `require`. Node.js before 20.16, Deno before 2.1
+// (denoland/deno#26833) and Bun before 1.2.6 (oven-sh/bun#12161) have no
 // `process.getBuiltinModule`. The globals are no alternative: Jest 30's environment jsdom lacks
 // `TextEncoder` and `crypto.subtle`. package.test.js has a test for each of these cases.
 
@@ -19,16 +20,23 @@ export const { TextDecoder, TextEncoder } = util;
 
 let loaded: Module;
 
-/** Redis clients have already loaded `node:crypto`; the global `crypto` takes 8 ms more. */
+/**
+ * Returns `node:crypto`, which Redis clients have already loaded. Loading the global `crypto` would
+ * take another 8 ms.
+ */
 function nodeCrypto(): Module {
     return (loaded ??= process.getBuiltinModule?.("node:crypto") ?? require("node:crypto"));
 }
 
-/** Random bytes for 64 locks, because even a small request takes microseconds. */
+/**
+ * A pool of random bytes for 64 locks, because even a small request for random bytes takes
+ * microseconds.
+ */
 const pool = new Uint8Array(1024);
 /**
- * Older bytes are discarded, or clones of a VM snapshot would create equal tokens. A client cannot
- * be cloned while it is busy anyway: the clones would share its locks.
+ * The pool is discarded after at most this long, or clones of a VM snapshot would create equal
+ * tokens. A snapshot within this time is no concern: a busy client cannot be cloned anyway, because
+ * the clones would share its locks.
  */
 const POOL_MS = 10;
 let period = 0;

@@ -1,7 +1,8 @@
-// ioredis 5.11 and node-redis 5.12 report an authentication failure as an event, and keep the
-// commands in a queue while they reconnect. Without this, a wrong password or a server at its
-// connection limit would look like an unresponsive node. See `connectHandler` in ioredis's
-// `redis/event_handler.js`, and `#connect` in node-redis's `client/socket.js`.
+// Detects a server that refuses a client's connection handshake. ioredis 5.11 and node-redis 5.12
+// report an authentication failure as an event, and keep the commands in a queue while they
+// reconnect. Without this, a wrong password or a server at its connection limit would look like an
+// unresponsive node. See `connectHandler` in ioredis's `redis/event_handler.js`, and `#connect` in
+// node-redis's `client/socket.js`.
 import { codeOf } from "../base/node-error.js";
 
 // biome-ignore lint/suspicious/noExplicitAny: a client of either library, in any version
@@ -29,9 +30,10 @@ export function watchAuth(client: Emitter): () => Error | undefined {
 function recordRefusals(client: Emitter, errorMonitor: symbol, refusals: Refusals): void {
     refusals.set(client, undefined);
 
-    // ioredis 5.11 ignores the replies to its `CLIENT SETINFO` (`connectHandler`), even "max number
-    // of clients reached", after which the server closes the connection. So this reads the socket.
-    // See "the last words of a server are quoted" in connections.test.js.
+    // Read the server's first reply directly from the socket. ioredis 5.11 ignores the replies to
+    // its `CLIENT SETINFO` (`connectHandler`), even "max number of clients reached", after which
+    // the server closes the connection. See "the last words of a server are quoted" in
+    // connections.test.js.
     let errorReply: string | undefined;
     client.on("connect", () => {
         let chunks = 0;

@@ -44,15 +44,16 @@ export function channelOf(connection: Connection & { readonly opened?: unknown }
         opened,
 
         async read() {
-            // If a socket cannot connect, workerd 1.20260426 gives the error to `opened`, and a
-            // read would say only "Stream was cancelled" (`handleProxyError` in `api/sockets.c++`).
+            // Await `opened` first, for its error. If a socket cannot connect, workerd 1.20260426
+            // gives the error to `opened`, and a read would say only "Stream was cancelled"
+            // (`handleProxyError` in `api/sockets.c++`).
             if (opened) await opened;
             const { value } = await reader.read();
             return value;
         },
 
         write(bytes) {
-            // If a connection cannot be written to, reading fails too, and reports the error.
+            // Ignore a write error: reading then fails too, and reports the error.
             writer.write(bytes).catch(ignore);
         },
 
@@ -60,15 +61,16 @@ export function channelOf(connection: Connection & { readonly opened?: unknown }
             const endStreams = () => Promise.allSettled([reader.cancel(), writer.abort()]);
             const close = async () => connection.close?.();
 
-            // workerd 1.20260426 drops a connection only after `Socket::close` has flushed and
-            // ended its streams (`api/sockets.c++`). If we ended them first, the socket would stay
-            // open until the invocation ends.
+            // In a Worker, close the socket before ending its streams. workerd 1.20260426 drops a
+            // connection only after `Socket::close` has flushed and ended its streams
+            // (`api/sockets.c++`). If we ended them first, the socket would stay open until the
+            // invocation ends.
             if (opened) return void close().then(endStreams, endStreams);
 
             void endStreams();
-            // In Deno 2.9, cancelling the reader has closed the connection
-            // (`readableStreamForRidUnrefable` in `ext/web/06_streams.js`). `close` then throws
-            // `BadResource`, which would be an unhandled rejection.
+            // Ignore errors from `close`. In Deno 2.9, cancelling the reader has closed the
+            // connection (`readableStreamForRidUnrefable` in `ext/web/06_streams.js`). `close` then
+            // throws `BadResource`, which would be an unhandled rejection.
             close().catch(ignore);
         },
     };

@@ -6,13 +6,14 @@
 import { Burst, soon } from "../base/burst.js";
 
 /**
- * This many writes of a burst are sent immediately. A few callers are thus never delayed, and their
- * releases are sent even if a signal ends the process in the same tick.
+ * This many writes of a burst are sent immediately. So with only a few concurrent callers, no write
+ * is delayed, and their releases are sent even if a signal ends the process in the same tick.
  */
 const UNCORKED = 8;
 /**
- * After a burst with more arguments than `UNCORKED` acquires have, all writes are buffered for
- * `BUSY_MS` ms.
+ * The client counts as busy once a burst has more than this many arguments, which is what
+ * `UNCORKED` acquires have. For the next `BUSY_MS` ms, even the first writes of a burst are
+ * buffered.
  */
 const BUSY_ARGS = 112;
 const BUSY_MS = 50;
@@ -22,9 +23,9 @@ const BUSY_MS = 50;
  */
 const MAX_CORKED = 24;
 /**
- * Over TLS, Node.js finishes even a synchronous write only in the next tick, and holds back further
- * writes until then. An exit would lose those writes, so more commands share the first write. See
- * `TLSWrap::EncOut` in its `src/crypto/crypto_tls.cc`.
+ * Replaces `MAX_CORKED` over TLS. There, Node.js finishes even a synchronous write only in the next
+ * tick, and holds back further writes until then. An exit would lose those writes, so more commands
+ * share the first write. See `TLSWrap::EncOut` in its `src/crypto/crypto_tls.cc`.
  */
 const MAX_CORKED_TLS = 256;
 
@@ -56,7 +57,8 @@ export function corkOf(client: object): (args: readonly string[]) => void {
         const { stream } = client as { stream?: Corked & { cork(): void; encrypted?: boolean } };
         if (!stream || isExiting()) return;
 
-        // Register on the first write: a listener that is added during `exit` would not be called.
+        // Register the `exit` listener at the first write, even if nothing is buffered: a listener
+        // that is added during `exit` would not be called.
         const held = uncorkedAtExit();
         const writes = burst.count();
         if (writes === 0) {
@@ -80,8 +82,8 @@ export function corkOf(client: object): (args: readonly string[]) => void {
 
             corked = 0;
             held.add(stream);
-            // Uncork no later: after one `await`, the application may block, or send itself a
-            // signal.
+            // Uncork in the very next microtask: after one `await`, the application may block, or
+            // send itself a signal.
             soon(() => {
                 if (held.delete(stream)) stream.uncork();
             });
@@ -92,7 +94,8 @@ export function corkOf(client: object): (args: readonly string[]) => void {
 }
 
 /**
- * Returns `true` during `exit`. Its listeners may release locks, but no microtask runs after them.
+ * Returns `true` while the process emits `exit`, when nothing may be buffered. `exit` listeners may
+ * release locks, but no microtask runs after them.
  */
 export function isExiting(): boolean {
     return hasExitBegun;

@@ -24,7 +24,10 @@ function messageOf(json: unknown): string | undefined {
     return [error, error?.message, message].find((it) => typeof it === "string");
 }
 
-/** A gateway may escape a secret, truncate it, or put its own secret into a query string. */
+/**
+ * Returns `true` if a word contains part of a secret, or looks escaped or like a query string. A
+ * gateway may escape a secret, truncate it, or put its own secret into a query string.
+ */
 function mayBeSecret(word: string, secrets: readonly string[]): boolean {
     for (const secret of secrets) {
         for (let end = MIN_SECRET_PART; end <= secret.length; end += 1) {

@@ -45,16 +45,19 @@ export function glide(client: GlideLike, configuration: object, name?: string): 
 
 const UNSUBSCRIBE_MS = 1000;
 
-/** GLIDE reconnects and resubscribes automatically. */
+/**
+ * Returns the node's `subscribe`. It need not watch for a broken connection, because GLIDE
+ * reconnects and resubscribes automatically.
+ */
 function glideSubscriber(client: any, configuration: object): Subscribe {
     return async (channel, listener, subscription) => {
         const exact = 0;
         const channels = new Set([channel]);
 
         // If the server rejects a subscription in its configuration, GLIDE 2.5.3 retries it without
-        // backoff, thousands of times a second. So we subscribe later, which GLIDE 1.3 cannot do.
-        // See "a user of GLIDE who may not subscribe polls, and does not flood the server" in
-        // waiting.test.js.
+        // backoff, thousands of times a second. So subscribe only after the client is created, if
+        // the version supports that. GLIDE 1.3 does not. See "a user of GLIDE who may not subscribe
+        // polls, and does not flood the server" in waiting.test.js.
         const subscribesLater = "subscribeLazy" in client && "getSubscriptions" in client;
         const pubsubSubscriptions = {
             channelsAndPatterns: subscribesLater ? {} : { [exact]: channels },
@@ -68,8 +71,9 @@ function glideSubscriber(client: any, configuration: object): Subscribe {
         });
         if (!subscribesLater) return onEnd(subscription, () => subscriber.close());
 
-        // GLIDE 2.5.3 prints an error if it is closed with a subscription. See the tests "a waiter
-        // with … is notified, … and its process ends quietly" in waiting.test.js.
+        // Unsubscribe before closing: GLIDE 2.5.3 prints an error if it is closed with a
+        // subscription. See the tests "a waiter with … is notified, … and its process ends quietly"
+        // in waiting.test.js.
         onEnd(subscription, () =>
             subscriber.unsubscribe(null, UNSUBSCRIBE_MS).finally(() => subscriber.close()),
         );
@@ -87,8 +91,9 @@ function glideSubscriber(client: any, configuration: object): Subscribe {
 
 /**
  * Restores the server's error code, which GLIDE 2.5 replaces by a name of its `ServerErrorKind`
- * (`glide-core/redis-rs/redis/src/parser.rs`). The error would have no `code`, and without
- * `NOPERM`, the client would not try another way to call a script that the user may not `EVAL`.
+ * (`glide-core/redis-rs/redis/src/parser.rs`). The error would otherwise have no `code`. The client
+ * needs `NOPERM` to notice that the user may not run `EVAL`, and to try another way to call the
+ * script.
  */
 function rethrowWithCode(error: Error): never {
     const codes = [

@@ -28,7 +28,7 @@ interface Options {
     port?: number;
     path?: string;
     db?: number;
-    /** Decides where the client connects, whatever the host is. */
+    /** A custom connector. If set, it decides where the client connects, and `host` is ignored. */
     Connector?: unknown;
     sentinels?: readonly { host?: string; port?: number }[] | null;
     /** The primary's name in Sentinel. */
@@ -103,9 +103,8 @@ export function commands(client: IoredisLike, name?: string): Node {
         address: ioredisAddress(client, options),
         prefersHashes: true,
         // Our scripts use `PUBSUB NUMSUB` to check whether a waiter still listens. In a Redis
-        // Cluster, that counts only the subscribers on the same server, so a subscription on
-        // another server would be useless. So waiters on a cluster poll. See
-        // https://redis.io/commands/pubsub-numsub/.
+        // Cluster, that command misses subscribers on other servers. So subscribe only on a single
+        // server, and let waiters on a cluster poll. See https://redis.io/commands/pubsub-numsub/.
         ...(isSingleServer && { isOrdered: true, subscribe: ioredisSubscriber(client) }),
         ...(isCluster && { shardOf: (key) => primaryOf(client, key) }),
         ...(!(redisOptions ?? options).socketTimeout && {
@@ -145,9 +144,10 @@ function senderOf(client: any): Send {
     return (_, command, isRelease) => {
         if (isRestoringDatabase(client)) return Promise.reject(sendError(RESTORING, false));
 
-        // ioredis 5.11 can be `ready` with a half-closed socket. It then queues the command
-        // (`sendCommand` in `Redis.js`), and sends it only once, on the next connection. Mistaking
-        // that for a replay would hide the loss that a release detects.
+        // Remember the socket only if the command is written to it now, so that a different socket
+        // at reply time means a replay. ioredis 5.11 can be `ready` with a half-closed socket. It
+        // then queues the command (`sendCommand` in `Redis.js`), and sends it only once, on the
+        // next connection. Mistaking that for a replay would hide the loss that a release detects.
         const stream = client.status === "ready" && client.stream.writable && client.stream;
         reconnect.noteSent(command);
 
@@ -191,8 +191,9 @@ function isReconnecting({ status, stream, manuallyClosing }: any): boolean {
 }
 
 /**
- * While ioredis 4.31 and 5.11 reconnect, they assign new commands to the database of their options,
- * and forget an earlier `select()`. A lock would land in the wrong database, and could have two
+ * Returns `true` if ioredis has not yet repeated an earlier `select()` after a reconnect. While
+ * ioredis 4.31 and 5.11 reconnect, they assign new commands to the database of their options, and
+ * forget an earlier `select()`. A lock would land in the wrong database, and could have two
  * holders. See `this.condition` in their `connect`; ioredis 6.2 keeps the selection there.
  */
 function isRestoringDatabase({ prevCondition, condition }: any): boolean {
@@ -206,9 +207,10 @@ function hasSelected({ condition, options }: any): boolean {
 
 function call(client: any, command: readonly string[]): Promise<Reply> {
     const args = command.slice(1);
-    // Before 5.9, ioredis finds the keys of a command only by its lowercase name (`_iterateKeys` in
-    // `Command.js`). Without the keys it adds no prefix, and sends to the wrong node of a cluster.
-    // It looks up a string literal much faster.
+    // Lowercase the name. Before 5.9, ioredis finds the keys of a command only by its lowercase
+    // name (`_iterateKeys` in `Command.js`). Without the keys it adds no prefix, and sends to the
+    // wrong node of a cluster. `evalsha` is a string literal, because ioredis looks a literal up
+    // much faster than a computed string.
     const name = command[0] === "EVALSHA" ? "evalsha" : (command[0] as string).toLowerCase();
     if (isMock(client)) return client[name](...args);
     if (!client.options?.enableAutoPipelining) return client.call(name, ...args);
@@ -224,8 +226,9 @@ function call(client: any, command: readonly string[]): Promise<Reply> {
             .exec()
             .then(onlyReply);
     }
-    // In an automatic pipeline of ioredis 4.31, `call` loses the name of the command, and sends its
-    // first argument in its place. 5.11 restores it (`executeWithAutoPipelining`).
+    // Use the command's own method, not `call`. In an automatic pipeline of ioredis 4.31, `call`
+    // loses the name of the command, and sends its first argument in its place. 5.11 restores it
+    // (`executeWithAutoPipelining`).
     return client[name](...args);
 }
 
@@ -237,7 +240,8 @@ function onlyReply([[error, reply]]: [[Error | null, Reply]]): Reply {
 /**
  * Undoes ioredis's option `stringNumbers`, which turns integer replies into strings, and so into
  * unexpected replies. ioredis 5.11 sets it for the parser of a whole connection (`DataHandler.js`),
- * so a command cannot turn it off. A string that looks like a number reads the same afterwards.
+ * so a command cannot turn it off. A real string that looks like a number is converted too, but
+ * only if it converts back to the same text.
  */
 function withNumbers(reply: Reply): Reply {
     if (Array.isArray(reply)) return reply.map(withNumbers);
@@ -267,15 +271,16 @@ function ioredisSubscriber(client: any): Subscribe {
     return async (channel, listener, subscription) => {
         if (client.status === "end") return subscription.abort();
 
-        // The connection ends at its first failure.
+        // Disable reconnects, so that the subscription ends at the connection's first failure.
         const never = (): null => null;
         const subscriber = client.duplicate({
             lazyConnect: true,
             retryStrategy: never,
             sentinelRetryStrategy: never,
-            // `disconnect` of ioredis 4.31 to 6.2 only half-closes the socket, and destroys it
-            // after this time, 2 s by default (`connectors/AbstractConnector.js`). If the server is
-            // unresponsive, that would keep the process alive for that long.
+            // Destroy the socket as soon as we disconnect. `disconnect` of ioredis 4.31 to 6.2 only
+            // half-closes the socket, and destroys it after `disconnectTimeout`, 2 s by default
+            // (`connectors/AbstractConnector.js`). If the server is unresponsive, the socket would
+            // keep the process alive meanwhile.
             disconnectTimeout: 0,
         });
 

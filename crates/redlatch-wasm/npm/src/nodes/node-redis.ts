@@ -48,7 +48,8 @@ export function nodeRedis(client: NodeRedisLike | NodeRedisRouter, name?: string
                 subscribe: nodeRedisSubscriber(client),
             }),
         ...("masters" in client && { shardOf: (key) => primaryOf(client, key) }),
-        // node-redis cannot replace a connection without failing the application's commands.
+        // Only give advice about dead idle connections, and don't reconnect: node-redis cannot
+        // replace a connection without failing the application's commands.
         ...(!hasPings(client) && {
             timeoutHint: "if idle connections get dropped, set `pingInterval` of node-redis",
         }),
@@ -73,9 +74,9 @@ function checkNodeRedis(client: any): void {
     };
 
     // node-redis 6.4 does not apply its `keyPrefix` to `sendCommand`, so applications with
-    // different prefixes would share their locks. Only this private property has the prefix of each
-    // kind of client, and only if that client applies it. clients.test.js checks that each kind is
-    // refused.
+    // different prefixes would share their locks. Read the private `_keyPrefix`: it is the only
+    // property that has the prefix for every kind of client, and it is set only if the client
+    // applies the prefix. clients.test.js checks that each kind is refused.
     if (client._keyPrefix?.length) {
         refuse(
             "a client with a `keyPrefix`, which locks would ignore; pass one without. To keep " +
@@ -96,14 +97,15 @@ function checkNodeRedis(client: any): void {
 }
 
 function sendCommand(client: any, args: string[], abortSignal: Signal): Promise<Reply> {
-    // node-redis 5.12 merges the client's `commandOptions` into these (`sendCommand` in
-    // `client/index.js`). The application's `typeMapping` could turn numbers into strings, and its
-    // `asap` would let a release overtake its acquire.
+    // Override `typeMapping` and `asap`, because node-redis 5.12 merges the client's
+    // `commandOptions` into these options (`sendCommand` in `client/index.js`). The application's
+    // `typeMapping` could turn numbers into strings, and its `asap` would let a release overtake
+    // its acquire.
     const options = { abortSignal, typeMapping: {}, asap: false };
 
     // A cluster needs the first key. Cluster and Sentinel clients both need a read-only flag.
     if ("masters" in client) return client.sendCommand(firstKey(args), false, args, options);
-    // A client leased from a Sentinel client has only `_execute`.
+    // A client that is leased from a Sentinel client can be recognized only by `_execute`.
     if ("getSentinelNode" in client || "_execute" in client) {
         return client.sendCommand(false, args, options);
     }
@@ -141,9 +143,10 @@ function nodeRedisSubscriber(client: any): Subscribe {
         if (client.isOpen === false) return subscription.abort();
 
         const socket = { ...client.options?.socket, reconnectStrategy: false };
-        // A duplicate shares the application's `clientSideCache`, and node-redis 5.12 clears that
-        // cache when a connection closes (`onClose` in `client/cache.js`). The end of each wait
-        // would clear it.
+        // Give the subscriber no cache. By default, a duplicate shares the application's
+        // `clientSideCache`, and node-redis 5.12 clears that cache when a connection closes
+        // (`onClose` in `client/cache.js`). So the application would lose its cache at the end of
+        // each wait.
         const subscriber = client.duplicate({ socket, clientSideCache: undefined });
 
         const end = (): void => subscription.abort();

@@ -1,11 +1,11 @@
-// Triggers early a reconnect that an ioredis client needs anyway. The application may share the
-// client, and a reconnect ends its `WATCH` and replays its pending commands. So this reconnects
-// only when the need is certain.
+// Makes an ioredis client reconnect sooner than it would by itself, if its connection is dead or
+// leads to a replica. The application may share the client, and a reconnect ends its `WATCH` and
+// replays its pending commands. So this reconnects only when the need is certain.
 import { sleep } from "../base/clock.js";
 
 /**
- * Load balancers and NAT gateways drop a connection only after it has been idle for longer than
- * this.
+ * A connection is suspect only after it has been idle for this long. Load balancers and NAT
+ * gateways do not drop a connection sooner.
  */
 const IDLE_MS = 30_000;
 const UNRESPONSIVE_AFTER_MS = 2000;
@@ -22,10 +22,14 @@ export class Reconnect {
     /** When bytes last arrived, or else when we began to listen. */
     #idleSince = performance.now();
     /**
-     * Until this is set, the connection may have been idle for any time before we began to listen.
+     * Whether this socket is known to have delivered a reply. Until then, `#idleSince` is
+     * unreliable: the connection may have been idle for any time before we began to listen.
      */
     #hasReplied = false;
-    /** The first arguments of the commands that we have sent since the connection was idle. */
+    /**
+     * The first argument of each command that we have sent since the connection was idle. `#watch`
+     * uses them to tell our pending commands from the application's.
+     */
     #sent: Set<unknown> | undefined;
     #allowedAt = -Infinity;
 
@@ -53,16 +57,17 @@ export class Reconnect {
 
     /** Disconnects from a server that has replied as a replica. */
     leaveReplica(): void {
-        // With `true`, ioredis 4.31 to 6.2 reconnect afterwards (`Redis.js` of 5.11). They only
-        // half-close the socket at first (`connectors/AbstractConnector.js`), so pending commands
-        // get their replies. After `stream.destroy()`, ioredis would replay them.
+        // `disconnect(true)` makes ioredis 4.31 to 6.2 reconnect afterwards (`Redis.js` of 5.11).
+        // These versions only half-close the socket at first (`connectors/AbstractConnector.js`),
+        // so pending commands get their replies. With `stream.destroy()` instead, ioredis would
+        // replay those commands.
         if (this.#tryBegin()) this.#client.disconnect(true);
     }
 
     /**
-     * Follows the client's socket. During maintenance, ioredis 6.2 replaces it without the event
-     * `ready` (`commitHandoff` in `Redis.js`). We would listen to the old socket, and destroy a
-     * healthy connection as unresponsive.
+     * Listens to the client's socket, if that has changed. During maintenance, ioredis 6.2 replaces
+     * the socket without the event `ready` (`commitHandoff` in `Redis.js`). If we relied on that
+     * event, we would listen to the old socket, and destroy a healthy connection as unresponsive.
      */
     #listen(): void {
         const { status, stream } = this.#client;
@@ -81,14 +86,16 @@ export class Reconnect {
 
     async #watch(sent: Set<unknown>, ms: number): Promise<void> {
         await sleep(ms);
-        // After the event loop was blocked, timers fire before the received replies are read.
+        // Sleep once more, so that replies which have already arrived are read. After the event
+        // loop was blocked, timers fire before the sockets are read.
         await sleep(1);
         this.#listen();
         if (this.#sent !== sent) return;
 
-        // ioredis 4.31 to 6.2 keep the pending commands in the private `commandQueue`
-        // (`sendCommand` in `Redis.js` of 5.11). Without it, we would mistake a blocking command of
-        // the application, such as `BLPOP`, for a dead connection.
+        // Reconnect only if all pending commands are ours. ioredis 4.31 to 6.2 keep the pending
+        // commands in the private `commandQueue` (`sendCommand` in `Redis.js` of 5.11). Without
+        // this check, we would mistake a blocking command of the application, such as `BLPOP`, for
+        // a dead connection.
         const pending = this.#client.commandQueue.toArray();
         if (pending.length === 0) {
             // No reply is pending, so the lack of traffic proves nothing. Watch the next command.

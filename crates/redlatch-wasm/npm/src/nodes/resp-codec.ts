@@ -4,9 +4,12 @@ import { replyError, unexpectedReplyError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import { decode, encode } from "../base/text.js";
 
-/** The longest reply to our commands is far shorter. */
+/** The size limit for one reply. The longest reply to our commands is far shorter. */
 const MAX_REPLY_BYTES = 65_536;
-/** The most deeply nested reply is the reply to `ROLE`, which has a list for each replica. */
+/**
+ * The nesting limit for arrays. The deepest reply is the reply to `ROLE`, which has a list for each
+ * replica.
+ */
 const MAX_DEPTH = 3;
 const MAX_DIGITS = 16;
 
@@ -72,20 +75,23 @@ export class Parser {
         if (start === this.#bytes.length) return undefined;
 
         const reply = isSkipping ? undefined : this.#reply(MAX_DEPTH);
-        // After an incomplete string, `at` is where that string will end.
+        // Find out how long the reply is at least. If it stops inside a bulk string, `#at` already
+        // points to where that string will end.
         const end = reply === undefined ? Math.max(this.#bytes.length, this.#at) : this.#at;
         if (end - start > MAX_REPLY_BYTES) {
             const error = new NodeError("the reply is too long");
             if (isSkipping) throw error;
 
-            // The application may have a large value under the name of a lock.
+            // Skip this reply and keep the connection: the lock's key may simply hold a large
+            // application value.
             this.#at = start;
             this.#unwantedValues = 1;
             return error;
         }
 
         if (reply === undefined) {
-            // A copy, because the connection may read into the same buffer again.
+            // Copy the incomplete reply, because the connection may read into the same buffer
+            // again.
             this.#bytes = new Uint8Array(this.#bytes.subarray(start));
             this.#at = 0;
         }
@@ -168,7 +174,8 @@ export class Parser {
         while (items.length < length) {
             const item = this.#reply(depth - 1);
             if (item === undefined) return undefined;
-            // No script of ours has an error inside an array.
+            // Treat an error inside an array as fatal to the connection: none of our scripts
+            // replies with one.
             if (item instanceof NodeError) throw item;
             items.push(item);
         }

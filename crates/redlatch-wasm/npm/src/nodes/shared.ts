@@ -45,8 +45,8 @@ export function isStale(error: NodeError): boolean {
 }
 
 /**
- * Corrects the reply to a retried release. The first try may have run, so a missing key is not a
- * loss.
+ * Turns "no such key" into "deleted" in the reply to a retried release. The first try may have
+ * deleted the key, so a missing key is not a loss.
  */
 export function afterRelease(again: Promise<Reply>): Promise<Reply> {
     return again.then(

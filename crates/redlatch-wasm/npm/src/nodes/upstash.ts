@@ -70,9 +70,9 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
         );
     }
 
-    // The `fetch` of Node.js 20 refuses a header with a line break, and quotes the header without a
-    // trailing line break. The whole token would not match that text, and would leak into the
-    // error.
+    // Redact each whitespace-separated part of the token. The `fetch` of Node.js 20 refuses a
+    // header with a line break, and its error quotes the header without a trailing line break. The
+    // whole token would not match that text, and would leak into the error.
     const secrets = token.split(/\s+/);
     const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json" };
     const proxy = httpProxy(options, headers, secrets, errorOf);
@@ -138,7 +138,8 @@ function adviceForOtherObject(env: unknown): string | undefined {
     if (hasMethod("evalsha") || (given.url && given.token)) return "pass it to `upstash` instead";
     if (typeof given.env === "object") return "pass its `env`, such as `c.env` in Hono";
 
-    // Variables are strings and bindings. Requests, contexts and events have methods or a request.
+    // Detect another argument of a handler. An environment holds only strings and bindings, whereas
+    // a request, a context or an event has one of these methods or properties.
     const isOfHandler =
         ["waitUntil", "get", "fetch", "noRetry", "ackAll"].some(hasMethod) ||
         [given.headers, given.request].some((it) => typeof it === "object");
@@ -159,7 +160,7 @@ function optionsOf(redis: object): UpstashOptions {
         );
     }
 
-    // The application sends the token to this address already.
+    // Allow plain HTTP, because the application already sends the token to this address.
     return { url: baseUrl, token, insecure: true };
 }
 
@@ -198,8 +199,8 @@ function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly stri
         }
 
         // If a database is "temporarily rate-limited", Upstash may refuse a whole pipeline with the
-        // status 200 and a single error. Without this, the call would not show that reason, and
-        // would go on waiting. The status is unconfirmed: edge.test.js only imitates it, in "a
+        // status 200 and a single error. Throw that error, or the call would not show the reason,
+        // and would go on waiting. The status is unconfirmed: edge.test.js only imitates it, in "a
         // database that is rate-limited ends the wait". For the phrase, see the core's
         // `wire/diagnosis.rs`.
         const refusal = errorOf(responses);
@@ -231,7 +232,10 @@ function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly stri
     };
 }
 
-/** Throws the error of a pipeline, unless the proxy may run its commands one by one. */
+/**
+ * Rethrows the error of a pipeline request, unless the error suggests that the proxy has no
+ * `/pipeline`. The caller then sends the commands one by one.
+ */
 function unlessPathIsMissing(error: NodeError): void {
     const { message } = error;
     const isRefused = NO_PIPELINE_STATUSES.some((status) => message.startsWith(`HTTP ${status}`));

@@ -76,7 +76,10 @@ function escapeBytes(text: string): string {
     );
 }
 
-/** Scripts are long, few, and always the same. */
+/**
+ * An argument of at least this length is taken for a script's source, and its escaped form is
+ * cached. Scripts are long, few, and always the same.
+ */
 const MIN_SCRIPT_LENGTH = 200;
 const MAX_SCRIPTS = 8;
 

@@ -1,4 +1,4 @@
-// Backpressure: detects a node that has fallen far behind, so that it gets no further commands.
+// Backpressure: detects a node that has fallen far behind, so that new locks can skip it.
 import { MAX_BACKLOG } from "../base/constants.js";
 
 /** A backlogged node gets a probe acquire this often: its transport may have lost earlier ones. */

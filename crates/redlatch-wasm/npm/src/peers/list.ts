@@ -22,15 +22,16 @@ export function listOf(nodes: Iterable<Node>): readonly Node[] {
 export function namesOfNodes(nodes: readonly Node[]): string[] {
     const names = new Set<string>();
     return nodes.map((node, index) => {
-        // The `RedisClient` of Bun 1.5 has `send(command, args)`, so it would be mistaken for a
-        // node, whose method is `send(args, options)`. Each command would then fail, with no advice
-        // to use `bunRedis`. See "a client in the wrong place gets the advice for its library" in
-        // clients.test.js.
+        // Reject an unwrapped Bun client explicitly. The `RedisClient` of Bun 1.5 has
+        // `send(command, args)`, so it would be mistaken for a node, whose method is `send(args,
+        // options)`. Each command would then fail, with no advice to use `bunRedis`. See "a client
+        // in the wrong place gets the advice for its library" in clients.test.js.
         if (typeof node?.send !== "function" || libraryOf(node)?.[1] === "Bun") {
             throw new InvalidRequestError(`node ${index + 1} ${adviceFor(node)}`);
         }
 
-        // The path in the address of a proxy may be a secret.
+        // Name a node by its address only if the address is unique, and is not an HTTP proxy's: the
+        // path in a proxy's address may be a secret.
         const isUnique =
             !node.isHttp && nodes.filter((it) => it?.address === node.address).length === 1;
         const name = node.name ?? ((isUnique && node.address) || `node ${index + 1}`);

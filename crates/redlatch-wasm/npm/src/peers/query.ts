@@ -16,8 +16,8 @@ export type Send = (
 ) => Promise<Reply>;
 
 /**
- * Sends a command outside the lock protocol to one node. After a command with `endsLock`, a Worker
- * closes its connection as quickly as after a release.
+ * Sends a command outside the lock protocol to one node. Set `endsLock` if the command ends a lock,
+ * as a release does: a Worker then closes the idle connection sooner.
  */
 export function query(
     node: Pick<Node, "send">,

@@ -8,9 +8,10 @@ import { afterReplay } from "../nodes/shared.js";
 
 /** Returns a `send` that retries a command once after a `disconnection`. */
 export function withRetry(node: Node): Node["send"] {
-    // workerd 1.20260426 says "Network connection lost" for both refused and broken connections
-    // (`jsg/util.c++`). A node that is down must not double the requests of an invocation, which
-    // Cloudflare limits. So the node must reply before it gets another retry.
+    // Set when a retry has lost its connection too. No command is retried until the node replies
+    // again, so that a node that is down does not double an invocation's requests, which Cloudflare
+    // limits. The error cannot show that the node is down: workerd 1.20260426 says "Network
+    // connection lost" for both refused and broken connections (`jsg/util.c++`).
     let isDown = false;
 
     return async (args, options: { signal: Signal; isRelease?: boolean; isUndone?: boolean }) => {
@@ -24,7 +25,8 @@ export function withRetry(node: Node): Node["send"] {
         try {
             return await send(args);
         } catch (error) {
-            // An acquire that is retried after its release would leave a key behind.
+            // Don't retry an acquire once its release has been sent: the retry would leave a key
+            // behind.
             const isWanted = !options.isUndone && !options.signal.aborted;
             const mayRetry = isDisconnection(error) && !isDown && isWanted;
             if (!mayRetry) throw error;

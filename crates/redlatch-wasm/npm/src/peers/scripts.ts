@@ -1,5 +1,6 @@
-// Calls scripts in whatever way a node allows. `ScriptCall` of the core decides. Here, a `call` is
-// the number of a `ScriptCall`.
+// Calls scripts in whatever way a node allows, such as `EVALSHA` or `EVAL`. The core's `ScriptCall`
+// represents one such way, and decides which to try next. In this file, a `call` is a `ScriptCall`
+// encoded as a number.
 import {
     BY_HASH,
     BY_TEXT,
@@ -17,7 +18,10 @@ import { afterRelease } from "../nodes/shared.js";
 import { query } from "./query.js";
 import { withRetry } from "./retry.js";
 
-/** Caches the first two arguments by call and SHA. Decoding a script for each command is slow. */
+/**
+ * Caches a command's name and script argument, keyed by `call` and SHA. Decoding a script's source
+ * for each command would be slow.
+ */
 const heads: Record<string, string[]> = {};
 /** Caches the SHAs of scripts with a header, by header and original SHA. */
 const hashes: Record<string, string> = {};
@@ -31,8 +35,9 @@ export class ScriptCalls {
     /** The `ScriptCall` that last worked. */
     #remembered: number;
     /**
-     * The scripts sent to the node since it last lacked a script. It probably lacks the other
-     * scripts too, and the retry of a release could come after the application's QUIT.
+     * The SHAs of the scripts that the node has received since it last lacked a script. While this
+     * is set, any other script is sent with its source, because the node probably lacks it too.
+     * Waiting for `NOSCRIPT` instead could put the retry of a release after the application's QUIT.
      */
     #loaded: Set<string> | undefined;
     /** For each script, the value of `retries` when its source was last sent after `NOSCRIPT`. */
@@ -43,13 +48,16 @@ export class ScriptCalls {
     constructor(core: Core, node: Node) {
         this.#core = core;
         this.#node = node;
-        // A long-lived connection replays its own commands, in order.
+        // Add retries only over HTTP. A long-lived connection replays its own commands, in order.
         this.#transport = node.isHttp ? { send: withRetry(node) } : node;
         this.#remembered = node.prefersHashes ? BY_HASH : BY_TEXT;
         this.#loaded = node.logsErrors ? new Set() : undefined;
     }
 
-    /** Sends a command. Not `async`, which costs more for each command than a `then`. */
+    /**
+     * Sends a command. This uses `then`, because an `async` function would cost more for each
+     * command.
+     */
     run(
         args: readonly string[],
         options: { signal: Signal; isRelease?: boolean },
@@ -86,16 +94,19 @@ export class ScriptCalls {
                     retry === undefined && call === BY_HASH && /NOSCRIPT/.test(message);
                 const follows = isFirstMiss && !this.#claimSource(sha1, retriesBefore);
                 const again = this.run(args, options, isWanted, follows ? BY_HASH : next);
-                // A server can restart with its data and without its scripts, after a release.
+                // If the first try of a release may have run, a missing key is not a loss. The
+                // server may have run the release, and then restarted with its data but without its
+                // scripts.
                 return mayHaveRun && options.isRelease ? afterRelease(again) : again;
             },
         );
     }
 
     /**
-     * Returns `true` if a command that got `NOSCRIPT` has to carry its script's source. Otherwise a
-     * later command has carried it. After a restart, all in-flight commands get `NOSCRIPT`, and
-     * with a source in each, they would saturate a slow link for seconds.
+     * Returns `true` if a command that got `NOSCRIPT` must be retried with its script's source.
+     * Returns `false` if another command has sent the source since, so that `EVALSHA` is enough.
+     * After a restart, all in-flight commands get `NOSCRIPT`. If each retry carried the source,
+     * they would saturate a slow link for seconds.
      */
     #claimSource(sha1: string, retriesBefore: number): boolean {
         if (this.#node.isOrdered && (this.#sources.get(sha1) ?? 0) > retriesBefore) return false;
@@ -103,7 +114,10 @@ export class ScriptCalls {
         return true;
     }
 
-    /** A custom node may throw synchronously, or return a value that is not a promise. */
+    /**
+     * Sends a command, and always returns a promise. A custom node may throw synchronously, or
+     * return a value that is not a promise.
+     */
     #send(args: string[], options: { signal: Signal }): Promise<Reply> {
         try {
             return Promise.resolve(this.#transport.send(args, options));
@@ -126,7 +140,8 @@ export class ScriptCalls {
         const call = this.#remembered;
         if (call === BY_HASH) {
             if (this.#loaded?.has(sha1) !== false) return call;
-            // Later commands run after this one, so they need not wait for its reply.
+            // On an ordered connection, count the script as loaded right away. Later commands run
+            // after this one, so they can use `EVALSHA` without waiting for its reply.
             if (this.#node.isOrdered) this.#loaded.add(sha1);
             return BY_TEXT;
         }
@@ -147,7 +162,8 @@ export class ScriptCalls {
 
     #recheck(): void {
         this.#recheckAt = performance.now() + SCRIPT_RECHECK;
-        // Without keys, the script fails before it writes.
+        // Probe by calling the release script without keys, which makes it fail before it writes
+        // anything.
         query(this.#node, ["EVALSHA", RELEASE, "0"]).catch((error) => {
             const message = encode(nodeError(error).message);
             this.#remembered = this.#core.script_after_probe(this.#remembered, message);

@@ -21,7 +21,10 @@ const REFUSAL_MS = 3_600_000;
 export class ShardCheck {
     hasPassed = false;
     readonly #node: Node;
-    /** Results expire, because the application's client reconnects without telling us. */
+    /**
+     * When the next check is due. A result expires, because the application's client may reconnect
+     * without telling us.
+     */
     #dueAt = -Infinity;
     #backoff = MIN_CHECK_PAUSE;
     /** Whether the server has returned its id. Until then, a check sends only one command. */
@@ -31,7 +34,10 @@ export class ShardCheck {
         this.#node = node;
     }
 
-    /** Returns `true` if the node may get a batch now. Starts a due check with keys like `key`. */
+    /**
+     * Returns `true` if the node may get a batch now. If a check is due, starts it, with sample
+     * keys that resemble `key`.
+     */
     allowsBatch(key: string): boolean {
         if (performance.now() >= this.#dueAt) {
             this.#setResult(false, Infinity);
@@ -45,7 +51,7 @@ export class ShardCheck {
     }
 
     batchFailed(): void {
-        // All batches of a burst fail together, which counts once.
+        // Back off only for the first failure, because all batches of a burst fail together.
         if (this.hasPassed) this.#backOff();
     }
 
@@ -54,7 +60,8 @@ export class ShardCheck {
         this.#isIdentified = false;
 
         try {
-            // The failure may have been due to a missing script.
+            // After a failure, send the script's source too: the failure may have been due to a
+            // missing script.
             const hasFailedBefore = this.#backoff > MIN_CHECK_PAUSE;
             const servers = await serversOf(this.#node, key, samples, hasFailedBefore);
 
@@ -84,7 +91,8 @@ export class ShardCheck {
 /**
  * Returns the ids of the standalone servers that serve keys like `key`. With `sendsScript`, loads
  * the script first. All commands are sent immediately, because a later command could follow the
- * application's `QUIT`. None is a bare `INFO`, on which some proxies close the connection.
+ * application's `QUIT`. They get the id through a script, because some proxies close the connection
+ * on a bare `INFO`.
  */
 async function serversOf(
     node: Node,
@@ -106,11 +114,13 @@ async function serversOf(
 
 /** Returns a key that begins and ends like `key`, so that the user's ACL allows it. */
 function sampleKey(key: string, sample: number): string {
-    // Proxies hash only the tag in braces, if there is one.
+    // If the key has a hash tag, insert the digits inside its braces, because proxies hash only the
+    // tag.
     const close = key.includes("{") ? key.indexOf("}", key.indexOf("{")) : -1;
     const at = close < 0 ? key.length : close;
 
-    // With weak hashes such as FNV, keys that differ in one digit hash to adjacent values.
+    // Scramble the sample's number. With weak hashes such as FNV, keys that differ in one digit
+    // hash to adjacent values.
     const digits = BigInt.asUintN(64, BigInt(sample + 1) * 0x9e37_79b9_7f4a_7c15n);
     return key.slice(0, at) + digits.toString(16).padStart(16, "0") + key.slice(at);
 }

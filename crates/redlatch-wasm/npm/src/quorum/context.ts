@@ -17,7 +17,10 @@ export interface Context {
     readonly options: ClientOptions;
     /** Whether the client registers its list of nodes. */
     readonly registers: boolean;
-    /** The first-round replies of a registration that was postponed to the next lock. */
+    /**
+     * The replies to the first round of registering the node list, if the second round was
+     * postponed to the next lock.
+     */
     firstRound?: (string | undefined)[] | undefined;
     /** Whether two nodes have one address, and are not known to be different servers. */
     hasTwins: boolean;
@@ -26,14 +29,18 @@ export interface Context {
     /** A pool of wasm objects for recipes, because Workers garbage-collect them late or never. */
     readonly idleCores: Core[];
     readonly lines: Lines;
-    /** How often a lock without queues was granted while other calls waited in its line. */
+    /**
+     * How many times a lock was granted while other calls waited in its line. Counts only locks for
+     * which the nodes keep no queues.
+     */
     handOvers: number;
     /**
-     * The number of this client's latest lock on each resource, while that lock is held. Not the
-     * lock itself: V8 keeps the former values of a busy map until the next major GC.
+     * Maps each resource that this client holds to the module's number for its latest lock. It
+     * stores numbers instead of `Hold`s, because V8 keeps the former values of a busy map alive
+     * until the next major GC.
      */
     readonly held: Map<string, number | undefined>;
-    /** The name that was announced. */
+    /** The client's name, once `announce` has set it. */
     name?: string;
     readonly clock: TimeSource;
     readonly platform: Platform;
@@ -75,7 +82,8 @@ export function createContext(
     return {
         core,
         options,
-        // If each request creates a client, registering would cost every request two rounds.
+        // Don't register over HTTP or in Workers. If each request creates a client there,
+        // registering would cost every request two rounds.
         registers: !(acceptOtherNodes || isHttp || hasIsolatedRequests()),
         hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
         restartGuard: restartGuard ?? 0,

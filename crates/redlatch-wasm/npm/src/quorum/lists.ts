@@ -23,7 +23,8 @@ export async function checkServers(context: Context, timeout: number): Promise<v
     );
     let same = twins.filter(({ address }) => address === twins[0]?.address);
 
-    // A proxy may route by access token, so equal addresses do not prove that it is one server.
+    // Query the servers' ids, unless equal addresses already prove a duplicate. Over HTTP they do
+    // not, because a proxy may route by access token.
     if (same.length === 0 || same[0]?.isHttp) {
         const replies = await queryEach(context, commandsOf(context), timeout);
         const isConclusive = isMajority(replies, (reply) => reply !== undefined);
@@ -58,8 +59,8 @@ async function register(context: Context, keep: number, isInUse: () => boolean):
     if (core.same_server(encodeAll(first), false)) return;
 
     if (!isInUse()) {
-        // The next lock resumes from here. Otherwise short locks would never reach the second
-        // round.
+        // Save the first round's replies, so that the next lock can send the second round.
+        // Otherwise a client with only short locks would never get that far.
         context.firstRound = first;
         core.postpone_lists();
     } else if (isMajority(first, Boolean)) {
@@ -121,7 +122,8 @@ function queryEach(
 
         nodes.forEach(async (node, index) => {
             const command = commands[index];
-            // A Redis user without access to this script or its key may still run `INFO server`.
+            // If the command fails, fall back to `INFO server`, except in the background. A Redis
+            // user without access to the script or its key may still run that command.
             const queryInfo = (): string | Promise<Reply> =>
                 isInUse || options.signal.aborted ? "" : node.send(["INFO", "server"], options);
             const reply =

@@ -5,13 +5,13 @@ import { NOTIFY_CHANNEL } from "../base/constants.js";
 import type { Node } from "../base/node.js";
 
 /**
- * How long connections stay open when no lock waits. With some clients, they keep the process
- * alive.
+ * How long the subscriptions stay open after the last waiter has left. With some Redis libraries,
+ * their connections keep the process alive.
  */
 const MAX_UNUSED_MS = 1000;
 /**
- * The timeout for subscribing, and the maximum backoff after a failure. Some Redis users are never
- * allowed to subscribe.
+ * The timeout for subscribing, and the maximum backoff after a failure. The backoff has to grow
+ * this long, because some Redis users are never allowed to subscribe.
  */
 const SUBSCRIBE_TIMEOUT_MS = 5000;
 const MIN_BACKOFF_MS = 20;
@@ -58,7 +58,8 @@ export class Notifications {
     }
 
     /**
-     * Drops a node's subscription after a failed command: it may be broken, or on a former primary.
+     * Drops a node's subscription after a command to that node has failed. The subscription's
+     * connection may be broken too, or lead to a former primary.
      */
     distrust(node: number): void {
         this.#tries[node]?.abort();

@@ -117,7 +117,8 @@ export function noQuorum(
 }
 
 function withAdvice(core: Core, error: AcquireError, isDropIn?: boolean): AcquireError {
-    // A timeout of a handshake has its own advice.
+    // Give the general advice for a timeout, unless it is a handshake's timeout, whose message
+    // already has advice.
     const advice = error.votes.map((vote) =>
         isOverdue(vote) && !vote.error?.message.includes(", waiting for ")
             ? "check that the nodes are up, and if they are far away, raise `nodeTimeout`"
@@ -156,7 +157,7 @@ export function warnOfOtherList(context: Context, count: number, common: number)
         `redlatch: a client with another list of nodes (${count} in all) has a lock of this client on ` +
         `${nodes.map(({ name }) => name).join(", ")}, so both could hold it. Give all clients of a lock ` +
         "the same nodes under the same addresses";
-    // Defer the warning until the driver returns: the application may have replaced the function
+    // Defer the warning until the module returns: the application may have replaced the function
     // that prints it.
     queueMicrotask(() => warn(text));
 }

@@ -73,14 +73,17 @@ export class Window {
     readonly #lanes = [new Queue(), new Queue()] as const;
     /** The number of queued first attempts for each lock that has any. */
     readonly #perLock = new Map<string, number>();
-    /** The first attempts that may overtake, oldest first. Some may have left the queue. */
+    /**
+     * The recently queued first attempts that may overtake older calls, oldest first. Calls are
+     * added only while `#isAbandoned` is set. Some may have left the queue since.
+     */
     #fresh: Waiter[] = [];
-    /** Whether a caller has abandoned the queue since it was last empty. */
+    /** Whether a caller has cancelled its acquire since the queue was last empty. */
     #isAbandoned = false;
     #timer: Timer | undefined;
-    /** The replies to the latest attempt that met an outage. */
+    /** The votes of the latest attempt to which too few nodes replied. */
     #outageVotes: readonly Vote[] | undefined;
-    /** Whether the latest attempt met an outage. */
+    /** Whether too few nodes replied to the latest attempt. */
     #hasFailed = false;
 
     constructor(clock: TimeSource, core: Core, id: number, link: Link) {

@@ -8,8 +8,9 @@ import type { Core } from "../base/wasm.js";
 import { Window } from "./window.js";
 
 /**
- * The module keeps this many policies for a client, and reuses their ids round-robin, because a
- * Worker's invocation can end without notice. Two windows that share a policy are still bounded.
+ * How many window policies the module keeps for a client. Their ids are reused round-robin instead
+ * of being freed, because a Worker's invocation can end without notice. If two windows end up
+ * sharing a policy, each still limits its attempts.
  */
 const MAX_POLICIES = 256;
 

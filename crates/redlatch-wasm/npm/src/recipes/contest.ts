@@ -105,16 +105,17 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
             ...extras,
             singleAttempt: "repeatAfterSplitVote",
             kind: isClaim ? "claim" : undefined,
-            // A replica that begins after `keep` finds the run forgotten, and repeats it. Half of
-            // `keep - wait` is reserved for replicas that start late.
+            // Limit the wait for a slot. If the attempt began after `keep`, the nodes would have
+            // forgotten the run, and this replica would repeat it. Half of `keep - wait` is
+            // reserved for replicas that start late.
             beginBy: since + (keep + options.wait) / 2,
             maxOutage: since + maxWait - context.clock.performance(),
         });
     } catch (error) {
         if (!(error instanceof AcquireError) || error instanceof OverloadedError) throw error;
 
-        // Keep the next read out of the releases' request, so that a single job never needs
-        // `/pipeline`.
+        // Let the releases go out first, so that the next read does not share their request. That
+        // way, a single job never needs `/pipeline`.
         if (context.isHttp) await endOfTick();
         return { error, failedExtensions: [] };
     }
@@ -195,7 +196,8 @@ async function extendClaim(
     const remaining = claim.remaining();
     if (remaining === 0) return abandon(entry, claim, claim.notHeld(), []);
 
-    // An extension that overtook the acquire would leave its node with only the short claim.
+    // With `after`, each node gets the extension only once it has replied to the acquire. If the
+    // extension overtook the acquire, that node would keep only the short claim.
     const lease: Adopted = {
         token,
         fence,

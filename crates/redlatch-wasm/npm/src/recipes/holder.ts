@@ -7,7 +7,10 @@ import { queryAll } from "../peers/query.js";
 import { nameKey, printable } from "../quorum/client-name.js";
 import { agreement, contentOf, inspectNodes } from "../quorum/inspect.js";
 
-/** 30 days: longer than in our other clients, because no background task refreshes the name. */
+/**
+ * How long the nodes keep a client's name: 30 days. This is longer than in our other clients,
+ * because no background task refreshes the name here.
+ */
 const NAME_RETENTION_S = 2_592_000;
 
 /**

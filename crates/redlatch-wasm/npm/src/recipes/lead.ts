@@ -40,7 +40,8 @@ export async function lead<T>(
             });
         } catch (error) {
             if (signal?.aborted) break;
-            // After a loss, it does not matter what the work threw.
+            // Rethrow an error of the work, unless the lock was lost. After a loss, campaign again
+            // whatever the work threw.
             if (lock && !lock.hold.loss) throw error;
 
             const failure = lock ? Failure.Contended : failureOf(context, error);

@@ -63,7 +63,8 @@ export async function adopt(
     const names = namesOf(resources);
     const context = await redlatch.ready();
 
-    // Two wall clocks were read, so subtract the drift allowance once more.
+    // Subtract the drift allowance once more, because the expiry was written by one machine's wall
+    // clock, and is compared with another's.
     const drift = options.drift ?? DRIFT_PPM / 1e6;
     const margin = ttl * drift + MIN_MARGIN;
     const remaining = Math.min(until - context.clock.date(), ttl - margin) - margin;

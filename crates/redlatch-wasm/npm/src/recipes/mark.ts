@@ -39,7 +39,8 @@ export async function markDone(lock: Lock, keep: number, options: LockOptions): 
     const { hold, resources } = lock;
     const remaining = lock.remaining();
     if (remaining > 0) hold.detach();
-    // This rejects with the loss, after the releases.
+    // If the lock was lost, `release` rejects with the `LostError` once the remaining keys are
+    // released.
     if (hold.loss) return hold.release();
 
     const mark = new Mark(lock, keep, remaining, options.nodeTimeout);
@@ -57,12 +58,13 @@ export async function markDone(lock: Lock, keep: number, options: LockOptions): 
     const isKeptAlive = keepAlive(options.waitUntil, background);
 
     const end = await foreground;
-    // The process may exit next, and the mark has to survive the failure of a node.
+    // Wait briefly for the nodes beyond the majority, unless `waitUntil` covers them. The process
+    // may exit next, and the mark has to survive the failure of a node.
     if (!isKeptAlive) await mark.waitForSlowerNodes();
 
     if (end === MarkEnd.Lost) {
         hold.publishEvent("lost", { loss: "gone" });
-        // In the background, no caller gets the error.
+        // With `releaseInBackground`, warn as well, because no caller receives the error below.
         if (options.releaseInBackground) reportUnmarked(lock, mark);
         throw new LostError(quoted(resources), [], "gone");
     }
@@ -89,7 +91,10 @@ class Mark {
     #validity: number;
     readonly #timeout: number;
     #begunAt: number;
-    /** At least the sum of the delays, so that the rounds end even if the clock is frozen. */
+    /**
+     * The ms since the marking began. It is never less than the sum of the delays, so that the
+     * rounds end even if the clock is frozen.
+     */
     #elapsed = 0;
     #rounds = 0;
     /** Bit masks of the nodes that have stored the mark, and of the nodes that have rejected it. */
@@ -110,8 +115,8 @@ class Mark {
     }
 
     /**
-     * Sends the first round. The round does not count if a Worker's clock was frozen during the
-     * job, because its commands then time out immediately, and the job would stay unmarked: see "A
+     * Sends the first round. If a Worker's clock was frozen during the job, the round's commands
+     * time out immediately. Such a round is not counted, or the job would stay unmarked. See "A
      * Worker's clock" in base/clock.ts.
      */
     async begin(): Promise<void> {
@@ -122,7 +127,8 @@ class Mark {
         const hasReply = (this.#stored | this.#rejected) !== 0;
         if (!hasReply && elapsed > this.#timeout + LATE_TIMER) {
             this.#rounds = 0;
-            // With zero validity, the round would end at its first reply, and detect no loss.
+            // Keep at least 1 ms. With zero validity, the next round would end at its first reply,
+            // and detect no loss.
             this.#validity = Math.max(this.#validity - elapsed, 1);
             this.#begunAt += elapsed;
         }
@@ -149,7 +155,10 @@ class Mark {
         await Promise.all(this.#fills);
     }
 
-    /** Like `settled`, but only for a moment: a hung node must not cost each job its timeout. */
+    /**
+     * Like `settled`, but waits at most `PAUSE`, so that a hung node does not delay each job by a
+     * whole timeout.
+     */
     waitForSlowerNodes(): Promise<void> {
         return new Promise((resolve) => {
             const timer = this.#context.platform.wakeAfter(PAUSE, resolve);
@@ -252,8 +261,8 @@ class Mark {
         try {
             return `${await run(MARK)}` === "1";
         } catch (error) {
-            // The Redis user may not send this script, and the node has only the scripts of an
-            // earlier version.
+            // Fall through if the call was denied: the Redis user is not allowed to send this
+            // script's source, and the node has only the scripts of an earlier version.
             if (!isDenied(context.core, nodeError(error))) throw error;
         }
 
@@ -262,7 +271,8 @@ class Mark {
         const nonce = token.slice(0, -DONE_MARK.length);
         const isStored = await replace(context, node, name, nonce + DONE_MARK, nonce);
 
-        // The winner's key may outlive `keep`, and an extension does not shorten it.
+        // Set the ttl explicitly: the winner's key may outlive `keep`, and an extension does not
+        // shorten it.
         if (isStored) await query(node, ["PEXPIRE", key, ttl]).catch(ignore);
         return isStored;
     }

@@ -53,8 +53,8 @@ export async function runOnce<T>(
     ...rest: [work: Work<T>] | [options: JobOptions | undefined, work: Work<T>]
 ): Promise<Outcome<T>> {
     const [given, work] = workOf<T>("once", rest);
-    // With a client from another copy of the package, the granted lock would be mistaken for a
-    // failure, be renewed for ever, and block the job.
+    // Refuse a client from another copy of the package. With such a client, the granted lock would
+    // be mistaken for a failure, be renewed for ever, and block the job.
     if (!(redlatch instanceof Client)) {
         throw new InvalidRequestError("the client is of another copy of redlatch; keep only one");
     }
@@ -81,7 +81,8 @@ export async function runOnce<T>(
     let output: T;
     try {
         output = await runWork(lock, signal, work);
-        // Work that honors its signal may have returned without finishing.
+        // Don't mark the job as done after an abort: work that honors its signal may have returned
+        // without finishing.
         if (signal?.aborted) throw signal.reason;
     } catch (error) {
         await awaitLastStep(lock.release(), options);

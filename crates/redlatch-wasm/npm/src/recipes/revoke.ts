@@ -30,7 +30,10 @@ import {
 import { isDenied } from "../quorum/votes.js";
 import { inspectNode, keyIn } from "./shared.js";
 
-/** Enough time to release a lock. */
+/**
+ * The lease time with which a revoked lock is adopted for `now`. It only has to be long enough for
+ * the release.
+ */
 const RELEASE_MS = 10_000;
 
 /**
@@ -105,8 +108,9 @@ export async function revoke(
 }
 
 /**
- * Revokes a writer's token on the nodes that had no key, until no node has the token, and updates
- * their `votes`. The core's `Replacement::of_writer` has the reason.
+ * Revokes the `writer` token on the nodes that had no key, because the holder may have repaired its
+ * lock there meanwhile. Repeats until no node has the token, and updates `votes`. See
+ * `Replacement::of_writer` in the core.
  */
 async function revokeRepairs(
     context: Context,
@@ -143,8 +147,8 @@ export async function replace(
     try {
         return `${await query(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
     } catch (error) {
-        // The Redis user may not send this script, and the node has only the scripts of an earlier
-        // version.
+        // Fall through if the call was denied: the Redis user is not allowed to send this script's
+        // source, and the node has only the scripts of an earlier version.
         if (!isDenied(context.core, nodeError(error))) throw error;
     }
 

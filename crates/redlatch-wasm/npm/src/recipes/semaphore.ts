@@ -35,7 +35,10 @@ import {
     withCore,
 } from "./shared.js";
 
-/** The application sees events only from a call's first attempt, and from the granted attempt. */
+/**
+ * The extras for every attempt after a call's first. They suppress events, so the application sees
+ * events only from the first attempt and from the granted attempt.
+ */
 const LATER_ATTEMPT: Extras = { isRetry: true, isInternal: true };
 /** An abort reason that is cheaper than the default reason, which captures a stack trace. */
 const CALL_ENDED = "the call is over";
@@ -84,7 +87,8 @@ export class Semaphore {
         const wait = waitOf(options, maxAttempts, context.isHttp);
         const arrival = clock.performance();
 
-        // No resource has an empty name, so no lock has this line.
+        // Begin the key with `\0` to keep it apart from the line keys of locks. Those join resource
+        // names with `\0`, and no resource has an empty name.
         const line = `\0${this.#name}`;
         const maxSearches =
             constants.SEARCHES_PER_PERMIT * this.#locks.length + constants.EXTRA_SEARCHES;
@@ -228,7 +232,8 @@ class Search {
         }
 
         if (!this.#permit) {
-            // A permit may have just been handed to a queued wait, and the caller may exit next.
+            // Wait until the cancelled queue waits have sent their releases. One of them may have
+            // just been granted a permit, and the caller may exit next.
             await Promise.all(this.#waits);
             throw this.#callEnd.signal.reason;
         }
@@ -285,8 +290,9 @@ class Search {
     }
 
     /**
-     * Waits for a step, or for the end of the call. `Promise.race` with one promise for that end
-     * would keep the result of each step in memory until then.
+     * Waits until `step` settles or the call ends. This avoids `Promise.race` against a single
+     * promise for the call's end, which would keep the result of every step in memory until the
+     * call ends.
      */
     #raceWithCallEnd(step: Promise<unknown>): Promise<unknown> {
         return new Promise((resolve, reject) => {
@@ -316,7 +322,8 @@ class Search {
         const wait = this.#acquire(permit, queue.signal, extras).catch((error) => {
             if (queue.signal.aborted) return;
 
-            // The next step rejoins that queue, unless the error is permanent.
+            // Forget the failed wait, so that the next step rejoins its queue. If the error is
+            // permanent, end the call instead.
             this.#queues.delete(permit);
             const isWorthWaiting = failureOf(this.context, error) <= Failure.Outage;
             if (!isWorthWaiting) this.#callEnd.abort(error);

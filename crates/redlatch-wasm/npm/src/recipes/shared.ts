@@ -18,7 +18,10 @@ import type { Context } from "../quorum/context.js";
 import { type Sighting, inspectNodes } from "../quorum/inspect.js";
 import { denialOf } from "../quorum/votes.js";
 
-/** An effectively infinite duration, in ms. Bundlers would keep `2 ** 52` even if it is unused. */
+/**
+ * An effectively infinite duration, in ms. It is written as a literal, because bundlers would keep
+ * the expression `2 ** 52` even if it is unused.
+ */
 export const FOREVER = 0x10_0000_0000_0000;
 
 export function refuseShared({ shared }: LockOptions): void {
@@ -30,8 +33,8 @@ export async function withCore<T>(
     { clock, core: clientCore, nodes, idleCores }: Context,
     use: (core: Core) => Promise<T>,
 ): Promise<T> {
-    // The client may come from another copy of the package, and only that copy has loaded the
-    // module.
+    // Take the class from the client's own `Core`. The client may come from another copy of the
+    // package, and only that copy has loaded the module.
     const Loaded = clientCore.constructor as typeof Core;
     const core = idleCores.pop() ?? new Loaded(clock, nodes.length, hasIsolatedRequests());
     try {
