@@ -13,8 +13,9 @@ use crate::node::LockId;
 
 /// The maximum number of extensions and releases in flight.
 ///
-/// It exceeds the largest window, whose releases would otherwise hold up the next acquires. With a
-/// much higher limit, commands would time out on a slow link.
+/// This is more than the largest window of acquires. Otherwise, the releases of one full window
+/// would hold up the next acquires. With a much higher limit, commands would time out on a slow
+/// link.
 const MAX_HOLDERS: usize = 600;
 /// The maximum number of local waiters for one lock that contact the nodes. The other waiters join
 /// the nodes' queues as earlier ones leave, early enough to keep their queue positions.
@@ -41,8 +42,8 @@ impl Backlog {
         Self { window, outage_votes: None, holders: VecDeque::new(), busy_holders: 0 }
     }
 
-    /// Returns the next lock whose call may start, with a slot if it is an acquire. Holders go
-    /// first, because their leases are running out.
+    /// Returns the next lock whose call may start, with a slot if the call is an acquire.
+    /// Extensions and releases go first, because their leases are running out.
     pub(super) fn pop(&mut self) -> Option<(LockId, Option<Slot>)> {
         if self.is_full() {
             return None;
@@ -74,7 +75,8 @@ impl LocalQueues {
         has_room
     }
 
-    /// Removes a waiter. Returns the waiter that may contact the nodes in its place.
+    /// Removes a waiter. If that lets another waiter start to contact the nodes, returns that
+    /// waiter.
     pub(super) fn leave(&mut self, queue_key: u64, lock: LockId) -> Option<LockId> {
         self.0.remove(&(queue_key, lock));
         self.last_active(queue_key).filter(|last| lock < *last)

@@ -70,7 +70,8 @@ impl LockContext {
     }
 }
 
-/// The dialect of a client. Details of the plain dialect depend on the server.
+/// The dialect that a client is configured with. For the plain dialect, the way to compare tokens
+/// is chosen for each server.
 #[derive(Clone, Copy)]
 pub(crate) enum ClientDialect {
     Scripts(Dialect),
@@ -78,7 +79,8 @@ pub(crate) enum ClientDialect {
 }
 
 impl ClientDialect {
-    /// Returns `true` if the client uses scripts on a server that compares tokens in this way.
+    /// Returns `true` if the client uses scripts on a server whose way of comparing tokens is
+    /// `compare`.
     pub(crate) const fn has_scripts(self, compare: Compare) -> bool {
         matches!((self, compare), (Self::Scripts(_), _) | (_, Compare::Script))
     }
@@ -108,9 +110,9 @@ pub(crate) fn command(args: &Args<'_>) -> redis::Cmd {
 
 /// Removes the queue key from the release command for a single resource.
 ///
-/// While a Redis Cluster migrates a slot, it replies `TRYAGAIN` to a command of which only some
-/// keys exist (`getNodeByQuery` in `cluster.c`, Redis 7.2). A lock's queue seldom exists, so its
-/// release would fail until the migration ends, and the lock would stay held.
+/// While a Redis Cluster migrates a slot, it replies `TRYAGAIN` to a command if only some of the
+/// command's keys exist (`getNodeByQuery` in `cluster.c`, Redis 7.2). A lock's queue seldom exists,
+/// so its release would fail until the migration ends, and the lock would stay held.
 pub(crate) fn without_queue(command: redis::Cmd) -> redis::Cmd {
     match args(&command).as_slice() {
         [name, sha1, b"2", lock, _queue, rest @ ..] if *sha1 == RELEASE.sha1.as_bytes() => {

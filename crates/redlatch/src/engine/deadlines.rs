@@ -41,8 +41,8 @@ impl ReplyDeadlines {
         requests: &Requests,
     ) {
         for (index, (node, due)) in nodes.iter().zip(&mut self.due).enumerate() {
-            // Ignore timeouts on a replaced connection. Each would start a probe of the new
-            // connection, which works.
+            // Ignore timeouts on a connection that has been replaced. Each of them would needlessly
+            // probe the new connection, which works.
             if due.take_if(|at| now >= *at).is_some()
                 && !requests.are_all_on_replaced_connections(index)
             {
@@ -51,8 +51,10 @@ impl ReplyDeadlines {
         }
     }
 
-    /// Returns `true` if at least half of the nodes have a reply pending. Unresponsive nodes do not
-    /// count, so that an outage does not look like load and delay renewals and releases.
+    /// Returns `true` if the lock awaits a reply from at least half of the nodes.
+    ///
+    /// Unresponsive nodes do not count. Otherwise an outage would look like load, and delay
+    /// renewals and releases.
     pub(super) fn is_load(&self, nodes: &[Arc<Node>]) -> bool {
         let with_pending =
             nodes.iter().zip(&self.due).filter(|(it, due)| due.is_some() && !it.is_unresponsive());

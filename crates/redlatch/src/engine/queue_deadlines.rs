@@ -9,16 +9,16 @@ pub(super) struct QueueDeadlines {
     start_by: Instant,
     /// From this instant on, an outage fails the call.
     fail_at: Instant,
-    /// When to compute the [next step](Self::next_step).
+    /// When to recompute the [next step](Self::next_step).
     pub(super) check_at: Instant,
 }
 
 pub(super) enum Step {
     Stay,
-    /// Start in spite of the load.
+    /// Start the call although no slot is free.
     Start,
-    /// Fail without sending another command, which would only queue in the socket, ahead of the
-    /// renewals.
+    /// Fail the call without sending another command. During an outage, that command would only
+    /// wait in the socket, ahead of the renewals.
     Fail,
 }
 
@@ -28,7 +28,7 @@ impl QueueDeadlines {
         self.start_by.saturating_duration_since(now)
     }
 
-    /// The deadlines of a lock that is not being acquired, which never elapse.
+    /// Deadlines that never elapse, for a lock that is not being acquired.
     pub(super) const ENDLESS: Self =
         Self { start_by: Instant::MAX, fail_at: Instant::MAX, check_at: Instant::MAX };
 
@@ -37,7 +37,8 @@ impl QueueDeadlines {
         let wait = if options.max_wait().is_zero() { Options::WAIT } else { options.max_wait() };
         let start_by = since.saturating_add(wait - node_timeout.min(wait / 2));
 
-        // A call waits for busy nodes, but in an outage only as long as its attempts would take.
+        // While the nodes are merely busy, a call stays queued until `start_by`. During an outage,
+        // it stays only as long as its attempts would have taken.
         let in_outage = match options.attempts() {
             _ if !options.can_wait() => node_timeout,
             Some(attempts) => {

@@ -20,7 +20,8 @@ pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Opt
     let interval = u64::try_from(config.validity().as_nanos() / 3).ok()?;
     let slot = (interval / SLOTS).max(1);
 
-    // Use the nonce's last byte, because its first half is the client's id.
+    // Take the random number from the nonce's last byte. The first half of the nonce is the
+    // client's id, which all its locks share.
     let [.., random] = lease.token.nonce();
     // Leave out the last slot, because rounding up adds up to one slot.
     let number = u64::from(random) % (SLOTS - 1);

@@ -52,8 +52,11 @@ const BUSY_CHECK: Duration = Duration::from_millis(1);
 pub(super) enum CallerKind {
     /// The caller awaits no result, as when a guard is dropped.
     Returning,
-    /// The caller goes on to `Engine::wait_for`. A caller that has only adopted a lease returns
-    /// instead, and leaves a deferred pass to the next caller or to the event loop.
+    /// The caller waits for its result next, in `Engine::wait_for`, where it can run a deferred
+    /// pass.
+    ///
+    /// One exception: a caller that adopts a lease has this kind too, but returns without waiting.
+    /// The next caller or the event loop then runs its deferred pass.
     Awaiting,
     /// The caller has resumed after the yield of a deferred pass, and changes nothing.
     Yielded,
@@ -63,12 +66,13 @@ impl CallerKind {
     /// Returns the number of pending changes at which this caller runs the pass immediately.
     const fn write_threshold(self) -> usize {
         match self {
-            // The nodes work on one half of a batch while the client prepares the other. Writing at
-            // a quarter of a batch would be 10% faster with a node 1 ms away, and as much slower on
-            // loopback.
+            // Write at half a batch, so that the nodes work on one half while the client prepares
+            // the other. Writing at a quarter of a batch would be 10% faster with a node 1 ms away,
+            // and as much slower on loopback.
             Self::Returning | Self::Awaiting => batch::MAX_LEN / 2,
-            // The tasks that were ready have added their changes. If these are too few for a batch,
-            // as when each caller has its own thread, the event loop collects more.
+            // During the yield, all tasks that were ready have added their changes. Write them if
+            // they are enough for a batch. Otherwise, as when each caller has its own thread, leave
+            // them to the event loop, which collects more.
             Self::Yielded => batch::MIN_LEN,
         }
     }
@@ -116,7 +120,7 @@ impl State {
     fn next_pass(&self, caller: CallerKind) -> Pass {
         let changes = self.scheduler.changes();
         match self.loop_state {
-            // Another thread has run the pass during the yield.
+            // Nothing is left to do: another thread has run the pass during the yield.
             _ if changes == 0 && caller == CallerKind::Yielded => Pass::Scheduled,
             _ if changes >= caller.write_threshold() => Pass::Now,
             LoopState::Awake | LoopState::Closed => Pass::Scheduled,
@@ -129,8 +133,8 @@ impl State {
         }
     }
 
-    /// Returns `true` if a caller's pass has set a timer that is due before the event loop wakes
-    /// up.
+    /// Returns `true` if the pass that a caller has just run has set a timer that is due before the
+    /// event loop wakes up.
     fn would_oversleep(&self) -> bool {
         let LoopState::Asleep { until, .. } = self.loop_state else { return false };
         self.scheduler.next_timer().is_some_and(|at| at < until.unwrap_or(Instant::MAX))
@@ -201,7 +205,8 @@ impl Runner {
         caller: CallerKind,
         change: impl FnOnce(&mut Scheduler) -> T,
     ) -> Option<T> {
-        // Check before locking: another thread may have held the mutex during the fork.
+        // Check for a fork before locking. If another thread held the mutex during the fork, it
+        // stays locked forever in the child.
         if self.is_forked() {
             return None;
         }
@@ -214,7 +219,8 @@ impl Runner {
         let result = change(&mut state.scheduler);
         let mut pass = state.next_pass(caller);
         if pass == Pass::Now && is_thread_ending() {
-            // Whatever the table says, this thread cannot enter the runtime to run a pass.
+            // Leave the pass to the event loop, whatever `next_pass` says: an exiting thread cannot
+            // enter the runtime.
             pass = Pass::WakeLoop;
         }
 
@@ -222,7 +228,8 @@ impl Runner {
         let serves_others = pass == Pass::Now && state.scheduler.changes() > 1;
         let needs_loop = match pass {
             Pass::Now => {
-                // A task that the pass spawns belongs on the engine's runtime, not on the caller's.
+                // Enter the engine's runtime, so that the pass spawns its tasks there, and not on
+                // the caller's runtime.
                 let _context = self.handle.enter();
                 self.run_pass(&mut state.scheduler);
                 state.would_oversleep()
@@ -257,16 +264,17 @@ impl Runner {
 
         let runner = self.clone();
         let pass = async move {
-            // The tasks that are ready add their commands first.
+            // Yield, so that the other tasks that are ready can add their commands first.
             tokio::task::yield_now().await;
             runner.change_as(CallerKind::Yielded, |_| ());
         };
 
-        // A worker of tokio ends a `yield_now` by waking the task itself, which puts the task into
-        // its LIFO slot (`Context::defer` and `schedule_local` in `multi_thread/worker.rs`, 1.54).
-        // If the worker first runs another task that blocks, no other worker can steal ours, and
-        // the caller would stall although its result is ready. So a spawned task yields in its
-        // place. `flush_lifo_slot` says when this workaround can be removed.
+        // On a multi-thread runtime, spawn the pass, so that the caller's own task does not yield.
+        // After a `yield_now`, the tokio worker wakes the task itself, which puts the task into the
+        // worker's LIFO slot (`Context::defer` and `schedule_local` in `multi_thread/worker.rs`,
+        // 1.54). If the worker first runs another task that blocks, no other worker can steal ours,
+        // and the caller would stall although its result is ready. `flush_lifo_slot` says when this
+        // workaround can be removed.
         match multi_thread_runtime() {
             Some(runtime) => drop(runtime.spawn(pass)),
             None => pass.await,
@@ -333,10 +341,11 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
     let mut busy_until = Instant::ZERO;
 
     loop {
-        // A full socket refuses each command with a message, so this loop can keep itself busy for
-        // as long as calls retry. Only the socket's task can drain the socket, and tokio 1.54 looks
-        // for its I/O events only when no task is ready, or after 61 polls. Without this yield, the
-        // replies stay unread for seconds. See `event_interval` in `tokio::runtime::Builder`.
+        // Yield before handling more messages, or replies can stay unread for seconds. A full
+        // socket refuses each command with a message, so this loop can keep itself busy for as long
+        // as calls retry. Only the socket's task can drain the socket, and tokio 1.54 polls for I/O
+        // events only when no task is ready, or after 61 polls. See `event_interval` in
+        // `tokio::runtime::Builder`.
         if !messages.is_empty() {
             tokio::task::yield_now().await;
         }
@@ -383,8 +392,8 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
         let wakes_soon = now < busy_until;
         let check = if wakes_soon { busy_until } else { now.saturating_add(CLOCK_CHECK) };
         let next = state.scheduler.next_timer().map_or(check, |at| check.min(at));
-        // A client that was just in use keeps its alarm even without locks. That is cheaper than
-        // waking the loop for the timer of the next lock.
+        // Keep the alarm set if the client was just in use, even if it has no locks now. That is
+        // cheaper than waking the loop for the timer of the next lock.
         until = (has_message || wakes_soon || !state.scheduler.is_empty()).then_some(next);
         state.loop_state = LoopState::Asleep { until, wakes_soon };
 
@@ -396,8 +405,8 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
     }
 }
 
-/// Returns `true` if tokio's thread-local context is gone, as it can be when a guard in another
-/// thread-local is dropped.
+/// Returns `true` if tokio's thread-local context has been destroyed. That can happen when a guard
+/// is stored in another thread-local, and dropped as its thread exits.
 ///
 /// `Handle::enter` then panics (tokio 1.54, `runtime/handle.rs`), and a panic in the destructor of
 /// a thread-local aborts the process.
@@ -405,8 +414,11 @@ fn is_thread_ending() -> bool {
     Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
 }
 
-/// Unlocks the mutex, then writes the commands of a pass, and returns its results, which are sent
-/// on drop. Writing and waking take longer than the pass, so they must not block other threads.
+/// Unlocks the mutex, writes the commands of the last pass, and returns the results of that pass,
+/// which are sent on drop.
+///
+/// Writing and waking callers take longer than the pass itself, so they happen outside the mutex,
+/// where they block no other thread.
 fn unlock_and_flush(mut state: MutexGuard<'_, State>) -> Results {
     let (results, sockets) = state.scheduler.take_output();
     drop(state);
