@@ -11,8 +11,10 @@ use tokio::sync::oneshot;
 use super::Progress;
 use super::resp::{put_array, put_bulk, put_number};
 
-/// The initial and maximum number of batches to send as single commands after a rejected batch. The
-/// number doubles each time, so a client whose batches are always rejected seldom tries one.
+/// The initial and maximum backoff after a rejected batch, counted in batches whose commands are
+/// sent singly instead.
+///
+/// The backoff doubles each time, so a client whose batches are always rejected seldom tries one.
 const MIN_BACKOFF: u32 = 4;
 const MAX_BACKOFF: u32 = 1 << 16;
 
@@ -80,7 +82,7 @@ pub(super) struct Batcher {
     /// Receives one key from the next burst of commands that would form a batch if batching were
     /// allowed.
     pub(super) on_burst: Option<oneshot::Sender<Vec<u8>>>,
-    /// The commands at the end of the unsent bytes that can be batched.
+    /// The open batch: the batchable commands at the end of the unsent bytes.
     last: Parts,
     /// The offset of `last` in the unsent bytes.
     start: usize,

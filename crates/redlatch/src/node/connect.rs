@@ -67,7 +67,8 @@ type Provider =
 /// A new connection to a node.
 pub(crate) struct Connected {
     pub(crate) channel: Arc<dyn Channel>,
-    /// Connects to the same server again, if the node is one server and we make its connections.
+    /// A client for more connections to the same server. `None` unless the node is a single server
+    /// to which Redlatch connects itself.
     pub(crate) server: Option<Arc<Client>>,
     /// Detects a failover.
     pub(crate) watch: Option<FailoverWatch>,
@@ -119,7 +120,8 @@ impl Connector {
     ) -> Result<Connected, NodeError> {
         let connect = || self.connect_once(node, endpoint, timeout, inbox);
         match connect().await {
-            // The password may have been rotated after the provider had returned it.
+            // Retry once with fresh credentials: the password may have been rotated just after the
+            // provider returned it.
             Err(error) if error.is_denied && self.credentials.is_some() => connect().await,
             result => result,
         }
@@ -162,8 +164,9 @@ impl Connector {
         pushes: Arc<dyn AsyncPushSender>,
     ) -> Result<MultiplexedConnection, NodeError> {
         let credentials = self.fetch_credentials(node).await?;
-        // A `MultiplexedConnection` of redis-rs 1.8.5 cannot tell a push message from a reply in
-        // RESP2. It refuses a push sender then (`check_resp3!` in `aio/multiplexed_connection.rs`).
+        // Force RESP3. In RESP2, a `MultiplexedConnection` of redis-rs 1.8.5 cannot tell a push
+        // message from a reply, so it refuses a push sender (`check_resp3!` in
+        // `aio/multiplexed_connection.rs`).
         let info = with_credentials(credentials, server);
         let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
         let client = Client::open(info.set_redis_settings(settings))?;
@@ -239,7 +242,7 @@ impl Connector {
         self.steps.begin(Step::Connection);
         let connect = |address| Box::pin(TcpStream::connect(address));
         let (stream, _) = select_ok(addresses.into_iter().map(connect)).await?;
-        // Otherwise Nagle's algorithm would delay commands: see `connection_info` in `url.rs`.
+        // Disable Nagle's algorithm, which would delay commands: see `connection_info` in `url.rs`.
         stream.set_nodelay(true)?;
         keep_alive(&stream);
         Ok(stream)
@@ -250,10 +253,11 @@ impl Connector {
         client: &Client,
         pushes: Option<Arc<dyn AsyncPushSender>>,
     ) -> Result<MultiplexedConnection, NodeError> {
-        // The engine has its own timeouts and its own limit on pending commands. By default,
-        // redis-rs 1.8.5 times out after 1 s for a connection and 500 ms for a reply (`client.rs`),
-        // whatever the node timeout is. Beyond 50 unsent commands it makes callers wait
-        // (`DEFAULT_BUFFER_SIZE` in `aio/multiplexed_connection.rs`).
+        // Turn off the timeouts of redis-rs, and enlarge its buffer: the engine has its own
+        // timeouts and its own limit on pending commands. By default, redis-rs 1.8.5 times out
+        // after 1 s for a connection and 500 ms for a reply (`client.rs`), whatever the node
+        // timeout is. Beyond 50 unsent commands it makes callers wait (`DEFAULT_BUFFER_SIZE` in
+        // `aio/multiplexed_connection.rs`).
         let mut config = redis::AsyncConnectionConfig::new()
             .set_connection_timeout(None)
             .set_pipeline_buffer_size(MAX_IN_FLIGHT)
@@ -282,8 +286,8 @@ impl Connector {
 #[cfg(not(feature = "tls-no-provider"))]
 const fn note_error_of_redis_rs(_error: &redis::RedisError) {}
 
-/// Enables TCP keepalive each minute, so that load balancers and NAT do not drop an idle
-/// connection. If the OS refuses the option, the connection works without it.
+/// Enables TCP keepalive after a minute of idleness, so that load balancers and NAT do not drop an
+/// idle connection. If the OS refuses the option, the connection works without it.
 fn keep_alive(
     #[cfg_attr(not(unix), expect(unused_variables, reason = "no option"))] stream: &TcpStream,
 ) {

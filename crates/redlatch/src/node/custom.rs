@@ -30,10 +30,12 @@ impl<T: Transport> Channel for Custom<T> {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
         let transport = self.transport.clone();
         Box::pin(async move {
-            // A panic would end the task, and the lock would time out with no reported cause.
+            // Catch panics: a panic would end the task, and the lock would time out with no
+            // reported cause.
             let send = AssertUnwindSafe(async { transport.send(&args(&command)).await });
             let reply = send.catch_unwind().await.unwrap_or(Err("the transport panicked".into()));
-            // Report a broken connection: the command may have run, and the server restarted.
+            // Report a transport error as a broken connection: the command may have run, and the
+            // server may have restarted.
             let broken = |error| io::Error::new(io::ErrorKind::ConnectionAborted, error);
             value_of(reply.map_err(broken)?)
         })
@@ -64,10 +66,12 @@ fn value_of(reply: Reply) -> RedisResult<Value> {
         Reply::Array(items) => {
             Value::Array(items.into_iter().map(value_of).collect::<Result<_, _>>()?)
         }
-        // The parser splits the text into code and detail, as for a real connection.
-        // `Node::note_reply` needs the code to see a `READONLY`. `make_extension_error` of
-        // redis-rs 1.8.5 (`errors/redis_error.rs`) would also do, if we split the text ourselves:
-        // it leaves out the `ServerErrorKind`, on which no decision here depends.
+        // Run the error through the parser, which splits it into code and detail as for a real
+        // connection. `Node::note_reply` needs the code to see a `READONLY`.
+        //
+        // `make_extension_error` of redis-rs 1.8.5 (`errors/redis_error.rs`) would work too, if we
+        // split the text ourselves. It leaves out the `ServerErrorKind`, but nothing here depends
+        // on that kind.
         Reply::Error(text) => {
             let line = text.trim_start_matches('-').trim_end().replace(['\r', '\n'], " ");
             redis::parse_redis_value(format!("-{line}\r\n").as_bytes())?

@@ -86,8 +86,10 @@ pub(crate) struct Sentinels {
     pub(crate) server: ConnectionInfo,
     /// The server that a sentinel reported most recently, for error messages.
     pub(crate) last_named: Mutex<Option<String>>,
-    /// The previous choice, so that a broken connection does not lead back to a former primary. A
-    /// failed connection attempt clears it: the sentinels may have been set up from scratch.
+    /// The sentinel reply that the client followed last, so that a reconnect does not go back to a
+    /// former primary.
+    ///
+    /// A failed connection attempt clears it: the sentinels may have been set up from scratch.
     pub(crate) followed: Mutex<Option<SentinelReply>>,
 }
 
@@ -123,8 +125,8 @@ where
 pub(crate) fn display(address: &ConnectionAddr) -> String {
     match address {
         ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => {
-            // The `Display` of redis-rs 1.8.5 (`connection.rs`) puts no brackets around an IPv6
-            // address, so the port would look like a part of it.
+            // Put brackets around an IPv6 address, or the port would look like a part of it. The
+            // `Display` of redis-rs 1.8.5 (`connection.rs`) omits them.
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
         }
         ConnectionAddr::Unix(path) => path.display().to_string(),

@@ -82,15 +82,16 @@ impl From<redis::RedisError> for NodeError {
 
 impl From<&redis::RedisError> for NodeError {
     fn from(error: &redis::RedisError) -> Self {
-        // The `Display` of redis-rs 1.8.5 (`errors/server_error.rs`) prints `NoScript:` for
-        // `NOSCRIPT`, and puts quotes around a code that it does not know. Callers that look for
-        // the server's code in the text would miss it.
+        // Build the text from the server's code and detail. The `Display` of redis-rs 1.8.5
+        // (`errors/server_error.rs`) prints `NoScript:` for `NOSCRIPT`, and puts quotes around a
+        // code that it does not know. Callers that look for the server's code in the text would
+        // miss it.
         let text = match (error.code(), error.detail()) {
             (Some(code), Some(detail)) => format!("{code} {detail}"),
             (_, _) => error.to_string(),
         };
-        // Redis repeats the arguments of an unknown command, which would put a lock token into our
-        // error. See `commandCheckExistence` in `server.c` of Redis 7.0.15.
+        // Cut off the arguments that Redis repeats for an unknown command. They would put a lock
+        // token into our error. See `commandCheckExistence` in `server.c` of Redis 7.0.15.
         let text = text.split(", with args beginning with").next().unwrap_or_default();
         // Remove two parts that tell the user nothing. redis-rs 1.8.5 adds its `ErrorKind`
         // (`Display` in `errors/redis_error.rs`), and Redis 7.0.15 the SHA and the line number of
@@ -101,8 +102,9 @@ impl From<&redis::RedisError> for NodeError {
             Some(_) | None => &text,
         };
         let text = match Diagnosis::of(text.as_bytes()) {
-            // The rest of the error about protected mode is a page of advice, most of it to turn
-            // the protection off (`clientAcceptHandler` in `networking.c` of Redis 7.0.15).
+            // Keep only the start of the error about protected mode. The rest is a page of advice,
+            // mostly on how to turn the protection off (`clientAcceptHandler` in `networking.c` of
+            // Redis 7.0.15).
             Some(Diagnosis::Protected) => text.split(" because").next().unwrap_or_default(),
             Some(Diagnosis::Cluster) => {
                 &format!("{text} (a cluster's address begins with redis+cluster://)")
@@ -115,8 +117,8 @@ impl From<&redis::RedisError> for NodeError {
             // `AuthenticationFailed` (`check_resp2_auth` in `connection.rs`), so an outage would
             // look like a wrong password.
             _ if diagnosis == Some(Diagnosis::Login) => NodeErrorKind::Denied,
-            // The server refuses every command with this error, so the error says nothing about
-            // this command.
+            // Don't classify this as `Forbidden`: the server refuses every command with this error,
+            // so it says nothing about this command.
             _ if diagnosis == Some(Diagnosis::DatabaseDenied) => NodeErrorKind::Other,
             Some("NOPERM") => NodeErrorKind::Forbidden,
             _ if text.contains("unknown command") => NodeErrorKind::Forbidden,
@@ -136,8 +138,9 @@ pub(crate) fn is_transport_error(error: &redis::RedisError) -> bool {
 
 /// Returns `true` if a server rejects writes because it is a replica.
 ///
-/// Redis 6.2 wraps the `READONLY` of a script in `ERR Error running script` (`scripting.c` of
-/// 6.2.14), so by the code alone the client would stay on a former primary.
+/// This checks the error's detail as well as its code. Redis 6.2 wraps the `READONLY` of a script
+/// in `ERR Error running script` (`scripting.c` of 6.2.14), so a check of the code alone would
+/// leave the client on a former primary.
 pub(crate) fn is_read_only(error: &redis::RedisError) -> bool {
     let is_read_only = |text: &str| Diagnosis::of(text.as_bytes()) == Some(Diagnosis::ReadOnly);
     error.code().into_iter().chain(error.detail()).any(is_read_only)

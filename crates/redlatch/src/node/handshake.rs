@@ -37,7 +37,7 @@ const CLIENT_CERTIFICATE: &str = "if it demands a client certificate: the comman
     a Rust program passes `redis::Client::build_with_tls` to `Builder::client`";
 const ANNOUNCED: &str = "the addresses that the cluster announces must be reachable, and with TLS be \
     in its certificate or be those of the host that you have named; see `cluster-announce-hostname` and `cluster-preferred-endpoint-type`";
-/// Parts of the errors for a connection that the server has closed.
+/// Substrings of error texts which show that the server has closed the connection.
 const CLOSED: [&str; 4] =
     ["broken pipe", "connection reset", "unexpected end of file", "unexpected eof"];
 
@@ -114,9 +114,10 @@ impl Advisor<'_> {
             return NodeError { text: UNKNOWN_ISSUER.into(), ..error };
         }
 
-        // redis-rs times out on a cluster before our connect timeout, whose error would have the
-        // advice. Version 1.8.5 reports that as a plain `ErrorKind::Io`, so only the text shows the
-        // timeout (`create_initial_connections` in `cluster_handling/async_connection/mod.rs`).
+        // Add the advice for a timeout here, because on a cluster redis-rs times out before our
+        // connect timeout does. Version 1.8.5 reports its timeout as a plain `ErrorKind::Io`, so
+        // only the text shows the timeout (`create_initial_connections` in
+        // `cluster_handling/async_connection/mod.rs`).
         if text.contains("initial connections") && text.contains("timed out") {
             let text = format!("{}, {}", error.text, self.awaited(Step::Unseen));
             return NodeError { text: text.into(), ..error };
@@ -143,7 +144,8 @@ impl Advisor<'_> {
         }
 
         let mut advice = Vec::new();
-        // The password `p%41s` makes a valid address, but reaches the server as `pAs`.
+        // Suggest percent-encoding: the password `p%41s` makes a valid address, but reaches the
+        // server as `pAs`.
         if text.contains("wrongpass") {
             advice.push(ENCODING);
         }
@@ -165,7 +167,9 @@ impl Advisor<'_> {
             return self.other_scheme().filter(|_| is_closed).map(|_| self.with_topology(HUNG_UP));
         }
 
-        // With TLS 1.3, a server rejects the client only after the client's part of the handshake.
+        // A connection that closes during `Step::Auth` may also mean a missing client certificate:
+        // with TLS 1.3, a server rejects the client only after the client has finished its part of
+        // the handshake.
         let is_refused = text.contains("certificaterequired") || text.contains("handshakefailure");
         if text.contains("not valid for name") || text.contains("notvalidforname") {
             Some(OTHER_NAME.to_owned())

@@ -37,7 +37,7 @@ pub(crate) struct ListRegistry {
 
 type Registering = Shared<BoxFuture<'static, ()>>;
 
-/// The replies to one round.
+/// The replies to one query that was sent to several nodes.
 struct Round {
     /// The reply of each node. A missing reply is empty.
     texts: Vec<Vec<u8>>,
@@ -52,7 +52,8 @@ impl ListRegistry {
         !self.restart_guard.is_zero()
     }
 
-    /// Keeps the list registered for a lock with this ttl, in the background.
+    /// Registers the node list in the background, if a registration is due for a lock with this
+    /// ttl.
     pub(crate) fn register(self: &Arc<Self>, ttl: Duration) {
         if self.accepts_other_nodes {
             return;
@@ -93,7 +94,8 @@ impl ListRegistry {
         self: Arc<Self>,
         within: Duration,
     ) -> Result<(), InvalidInput> {
-        // A concurrent registration would overwrite the marker that reveals a duplicate server.
+        // Wait for a registration that is in flight: it would overwrite the marker that reveals a
+        // duplicate server.
         self.await_registration(within).await;
         let same = self.query_ids(&self.comparison(), within).await.same_server;
         lock(&self.list).set_same_server(same.is_some());
@@ -141,8 +143,8 @@ impl ListRegistry {
         has_majority
     }
 
-    /// Returns how the settings differ from other clients' settings, each difference with a node
-    /// that shows it.
+    /// Returns the differences from other clients' settings, each with the index of a node that
+    /// shows the difference.
     pub(crate) async fn compare(&self) -> Vec<(usize, Problem)> {
         let mut comparison = self.comparison();
         let nodes = self.quorum.nodes();
@@ -218,12 +220,14 @@ impl ListRegistry {
     }
 }
 
+/// Runs the `LISTS` script on one node.
+///
 /// Fails only if the node cannot be reached. Other errors count as an empty reply, because the user
 /// may lack the ACL permission for the settings.
 async fn query(node: &Arc<Node>, is_plain: bool, args: Vec<Vec<u8>>) -> Result<Vec<u8>, NodeError> {
     let command = redis::cmd("EVALSHA").arg(LISTS.sha1).arg(&args[2..]).clone();
     let run = async |connection: Connection| {
-        // The plain dialect promises to run no script on a server with `IFEQ`.
+        // Skip this node: the plain dialect promises to run no script on a server with `IFEQ`.
         if is_plain && connection.compare != Compare::Script {
             return Ok(Vec::new());
         }

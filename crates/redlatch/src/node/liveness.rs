@@ -24,12 +24,14 @@ const FIRST_REPLY: Duration = Duration::from_millis(500);
 /// The minimum time between probes after failed redirections. While a primary is down, every
 /// redirection to it fails, and a probe cannot help.
 const REDIRECTION_BACKOFF: Duration = Duration::from_secs(1);
-/// The pause after a timeout of redis-rs, which the application may have made very short.
+/// How long `catch_up` pauses after redis-rs has timed out. The application may have made that
+/// timeout very short.
 const CATCH_UP_DELAY: Duration = Duration::from_millis(100);
 
 /// A second connection that is being made.
 pub(super) struct Probe {
-    /// Whether the node had replied to all commands before the one that caused the probe.
+    /// Whether the probe was caused by a first timeout, and not by one on a connection that was
+    /// already unresponsive.
     is_first: bool,
     done: Shared<BoxFuture<'static, ()>>,
 }
@@ -55,8 +57,8 @@ impl Node {
         is_unused || matches!(*self.state(), State::Connecting { failures: 0, .. })
     }
 
-    /// Returns `true` if calls should allow time for a reconnect. That excludes the very first
-    /// connection, for which they have already waited.
+    /// Returns `true` if calls should allow time for a reconnect. Returns `false` until the node
+    /// has connected once, because calls have already waited for that first connection.
     pub(crate) fn is_reconnect_awaited(&self) -> bool {
         self.can_reconnect() && self.replaced_at.load(Ordering::Relaxed) > 0
     }
@@ -110,10 +112,12 @@ impl Node {
     /// run (`send_recv` in `aio/multiplexed_connection.rs`). A late acquire would then leave its
     /// key for the whole ttl. Only the reply to a later command shows that the acquire has run.
     pub(crate) async fn catch_up(self: &Arc<Self>, connection: &Connection, key: &[u8]) {
-        // Unlike `PING`, this goes to the key's server in a cluster, and a lock's ACL allows it.
+        // Use `PTTL` rather than `PING`: in a cluster it goes to the key's server, and the ACL
+        // permissions for locks include it.
         let command = redis::cmd("PTTL").arg(key).clone();
         loop {
-            // A connection that stays dead gets one command at a time, however many locks wait.
+            // Take the mutex, so that a connection that stays dead gets one `PTTL` at a time,
+            // however many locks wait.
             let _guard = connection.catch_up_lock.lock().await;
             match self.send_unnoted(connection, command.clone()).await {
                 Err(error) if error.is_timeout() => clock::sleep(CATCH_UP_DELAY).await,
@@ -172,9 +176,11 @@ impl Node {
         let since = clock::now().as_nanos();
         let Ok(new) = self.open().await else { return self.end_probe(None) };
 
-        // The healthy servers of a cluster keep replying, so their replies say nothing about the
-        // unresponsive server. But a new connection helps only once that server has been replaced,
-        // and stalls all commands until then.
+        // Switch to the new connection if the old one has received no reply during the probe.
+        //
+        // That test does not work for a cluster, whose healthy servers keep replying. There, switch
+        // only if the new connection reaches all primaries: until the unresponsive server has been
+        // replaced, a new connection does not help, and stalls all commands.
         let is_better = match self.endpoint.is_cluster() {
             true => self.reaches_all_primaries(&new.connection).await,
             false => self.replied_at.load(Ordering::Relaxed) < since,
@@ -193,7 +199,8 @@ impl Node {
     /// has found them.
     pub(crate) fn timeout_cause(&self) -> Option<String> {
         let (found_at, error) = lock(&self.missing_primaries).clone()?;
-        // While a server stays unresponsive, the next probe ends within two connect timeouts.
+        // Ignore a result that is older than two connect timeouts. If the server were still
+        // unresponsive, the next probe would have ended by then.
         let max_age = self.client.connect_timeout.saturating_mul(2);
         (clock::now().saturating_duration_since(found_at) <= max_age).then_some(error)
     }
@@ -222,7 +229,8 @@ impl Node {
             State::Up { probe: Some(probe), .. } if probe.is_first => {
                 Some(probe.done.clone().left_future())
             }
-            // Servers close idle connections.
+            // Also wait for a first reconnect: the server may simply have closed the idle
+            // connection.
             State::Connecting { result, failures: 0 } => {
                 Some(result.clone().map(drop).right_future())
             }
@@ -239,8 +247,8 @@ fn elapsed(since: &AtomicU64, now: Instant) -> Duration {
     now.saturating_duration_since(Instant::from_nanos(since.load(Ordering::Relaxed)))
 }
 
-/// Returns `true` if new connections make a majority reachable for a call that started at `begun`
-/// and lacked a majority.
+/// Returns `true` if a call that started at `begun` and missed its majority is worth retrying,
+/// because connections have been replaced since, and a majority is now reachable.
 pub(crate) async fn is_worth_retrying(nodes: &[Arc<Node>], begun: Instant) -> bool {
     let check = |node: &Arc<Node>| {
         let node = node.clone();

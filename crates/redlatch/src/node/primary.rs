@@ -31,9 +31,10 @@ pub(crate) fn choose(
     let epoch = |it: &SentinelReply| it.epoch.filter(|_| has_epochs);
     let rank = |it: &SentinelReply| (epoch(it), votes(latest, &it.address));
 
-    // A sentinel that is left over from an earlier set-up keeps its high epoch forever, because it
-    // accepts only a higher one (`sentinelProcessHelloMessage` in `sentinel.c` of Redis 7.0.15). By
-    // the epoch alone, its dead primary would win.
+    // Ignore a sentinel whose server is unusable, if a majority names another server. A sentinel
+    // that is left over from an earlier set-up keeps its high epoch forever, because it accepts
+    // only a higher one (`sentinelProcessHelloMessage` in `sentinel.c` of Redis 7.0.15). By the
+    // epoch alone, its dead primary would win.
     let is_outvoted = |it: &SentinelReply| agreed.is_some_and(|agreed| *agreed != it.address);
     let is_usable = |it: &SentinelReply| !it.is_down && !it.is_replica;
     let credible = latest.iter().flatten().filter(|it| is_usable(it) || !is_outvoted(it));
@@ -41,7 +42,8 @@ pub(crate) fn choose(
     let top = credible.clone().map(rank).max();
     let mut best: Vec<_> = credible.filter(|it| Some(rank(it)) == top).cloned().collect();
 
-    // Without a majority, the unresponsive sentinels may be the ones with newer information.
+    // Without a majority, keep the previous choice unless a usable reply is newer: the unresponsive
+    // sentinels may be the ones with the latest information.
     if let Some(followed) = followed
         && agreed.is_none()
     {

@@ -18,8 +18,8 @@ impl Node {
         connection: &Connection,
         commands: &[Arc<redis::Cmd>],
     ) -> Vec<String> {
-        // redis-rs 1.8.5 sends `SCRIPT LOAD` to the replicas of a cluster too (`RouteBy::AllNodes`
-        // in `cluster_handling/routing.rs`).
+        // A cluster needs nothing more: redis-rs 1.8.5 already sends `SCRIPT LOAD` to its replicas
+        // (`RouteBy::AllNodes` in `cluster_handling/routing.rs`).
         if self.endpoint.is_cluster() {
             return Vec::new();
         }
@@ -35,8 +35,8 @@ impl Node {
             (Endpoint::Sentinels(_), None) => {
                 vec!["its replicas: the server does not name them to this user (+info)".to_owned()]
             }
-            // Skip these replicas: the password is sent only to servers that the node's address
-            // leads to.
+            // Without sentinels, only report the replicas, and don't connect to them. The client
+            // sends the password only to servers that it finds through the node's address.
             (_, replicas) => {
                 let replicas = replicas.into_iter().flatten();
                 replicas.map(|(host, port)| format!("its replica {host}:{port}")).collect()

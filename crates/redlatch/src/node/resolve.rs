@@ -14,7 +14,7 @@ use redlatch_core::Instant;
 use crate::clock;
 use crate::sync::lock;
 
-/// The result of a lookup that is older than this may be stale.
+/// How long a pending lookup may be reused. The result of an older lookup may be stale.
 const MAX_AGE: Duration = Duration::from_secs(30);
 
 type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>;

@@ -31,12 +31,13 @@ pub(crate) async fn run_script(
     }
 }
 
-/// The state of one command's tries to call a script.
+/// Tracks how one command calls its script, across retries.
 pub(crate) struct ScriptAttempt {
     way: ScriptCall,
     /// The reason for a failed try: the first permission error, if there was one.
     refusal: Option<NodeError>,
-    /// The SHA was resent, behind another command that carries the script's source.
+    /// Whether the command was already resent as `EVALSHA`, relying on another command that carries
+    /// the script's source.
     has_followed: bool,
 }
 
@@ -141,7 +142,8 @@ fn recheck_scripts(node: &Node, way: ScriptCall) {
     let now = clock::now();
     let next = |at| (now.as_nanos() >= at).then(|| now.saturating_add(SCRIPT_RECHECK).as_nanos());
     let due = node.recheck_scripts_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
-    // Skip the first probe: the caller has just seen that the scripts are missing.
+    // Skip the first check, for which `recheck_scripts_at` was still 0: the caller has just seen
+    // that the scripts are missing.
     let (Ok(1..), Some(connection)) = (due, node.connection_if_up()) else { return };
 
     let script_call = node.script_call.clone();
@@ -164,10 +166,11 @@ fn sha1<'a>(args: &[&'a [u8]]) -> &'a [u8] {
 }
 
 impl Connection {
-    /// Returns `true` if a command that was sent at `sent` and got `NOSCRIPT` has to carry the
-    /// source of its script. Otherwise another command has carried the source since.
+    /// Decides whether a command that got `NOSCRIPT` has to be resent with the script's source.
+    /// Returns `false` if another command has carried the source since `sent`.
     fn claim_source(&self, sha1: &[u8], sent: Instant) -> bool {
-        // Behind a cluster or a proxy, that other command may have gone to another server.
+        // Behind a cluster or a proxy, always send the source: another command may have carried it
+        // to a different server.
         let Some(sources) = &self.sources else { return true };
 
         let mut sources = lock(sources);

@@ -13,7 +13,8 @@ use super::error::NodeError;
 use super::socket::Channel;
 use crate::diagnostic::{Problem, Property};
 
-/// The oldest Redis that the scripts are tested with. It also has ACL permissions for channels.
+/// The oldest Redis that the scripts are tested with. This version also has ACL permissions for
+/// pub/sub channels.
 const MIN_VERSION: [u32; 3] = [6, 2, 0];
 /// Before this Redis, scripts write in spite of `min-replicas-to-write` (redis/redis#10160).
 const MIN_VERSION_FOR_REPLICAS: [u32; 3] = [6, 2, 7];
@@ -32,8 +33,8 @@ struct Server {
     replication: String,
     memory: String,
     persistence: String,
-    /// Whether the server writes to a log on several machines before it replies. Its replicas have
-    /// forgotten nothing when they are promoted.
+    /// Whether the server writes to a log on several machines before it replies. If so, a promoted
+    /// replica has all locks.
     has_shared_log: bool,
 }
 
@@ -180,8 +181,9 @@ impl Server {
     }
 
     fn has_mode(&self, mode: &str) -> bool {
-        // Valkey 8.0 calls the field `server_mode`, unless `extended-redis-compatibility` is set
-        // (`INFO` in its `server.c`). A sentinel or a cluster of Valkey would go unnoticed.
+        // Check both field names, or a Valkey sentinel or cluster would go unnoticed. Valkey 8.0
+        // calls the field `server_mode`, unless `extended-redis-compatibility` is set (`INFO` in
+        // its `server.c`).
         ["redis_mode:", "server_mode:"].iter().any(|it| field(&self.server, it) == Some(mode))
     }
 
@@ -225,8 +227,8 @@ impl Server {
         (field(&self.replication, "role:")? != "master").then_some(Problem::IsReplica)
     }
 
-    /// All our keys except the marker of the restart guard expire, so the policies for volatile
-    /// keys evict them too.
+    /// Returns a problem if the server may evict keys. The `volatile-*` policies count too, because
+    /// all our keys have a ttl, except for the restart guard's marker.
     fn eviction(&self) -> Option<Problem> {
         let policy = field(&self.memory, "maxmemory_policy:")?;
         let limit = field(&self.memory, "maxmemory:")?;
@@ -234,7 +236,8 @@ impl Server {
         may_evict.then(|| Problem::Evicts { policy: redact(policy) })
     }
 
-    /// Snapshots do not count: they are always older than the latest locks.
+    /// Returns a problem if the server forgets locks when it restarts. Snapshots do not count as
+    /// persistence: they are always older than the latest locks.
     fn persistence(&self, has_restart_guard: bool) -> Option<Problem> {
         let forgets = !has_restart_guard && !self.has_shared_log && !self.has_append_only_file()?;
         forgets.then_some(Problem::NotPersistent)
@@ -276,8 +279,8 @@ async fn query_section(channel: &dyn Channel, name: &str) -> Result<Section, Nod
             Ok(Section::Texts(texts.collect()))
         }
         Ok(info) => Ok(Section::Texts(vec![(String::new(), text(info))])),
-        // A timeout is not fatal: a cluster connection that the application supplied is still
-        // usable while one shard hangs.
+        // Fail only on a broken connection or `NOAUTH`, not on a timeout: a cluster connection that
+        // the application supplied is still usable while one shard hangs.
         Err(error) if error.is_unrecoverable_error() || error.code() == Some("NOAUTH") => {
             Err(error.into())
         }

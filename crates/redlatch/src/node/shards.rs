@@ -24,7 +24,7 @@ pub(super) async fn allow_batches(
     run_id: String,
     mut burst: oneshot::Receiver<Vec<u8>>,
 ) -> Option<()> {
-    // Looked up for each use, so that this task does not keep a replaced connection open.
+    // Look up the socket for each use, so that this task does not keep a replaced connection open.
     let socket = || {
         let connection = node.upgrade()?.connection_if_up()?;
         connection.socket().filter(|_| connection.generation == generation).cloned()
@@ -65,8 +65,9 @@ async fn has_all_keys(socket: Socket, run_id: &str, key: &[u8]) -> Result<bool, 
 /// Returns a key that begins and ends like `key`, so that the user's ACL allows it, but that has a
 /// different hash.
 fn variant(key: &[u8], sample: u64) -> Vec<u8> {
-    // A proxy may hash only the hash tag in braces, so digits outside the tag would send all
-    // samples to one server. See `hash_tag` in the README of twemproxy 0.5.
+    // Insert the digits into the hash tag, if there is one. A proxy may hash only the tag in
+    // braces, so digits outside the tag would send all samples to one server. See `hash_tag` in the
+    // README of twemproxy 0.5.
     let open = key.iter().position(|byte| *byte == b'{').unwrap_or(key.len());
     let close = key[open..].iter().position(|byte| *byte == b'}').map_or(key.len(), |at| open + at);
     // Mix the digits. With FNV, keys that differ in one digit can land on the same shard, and the

@@ -2,8 +2,8 @@
 //!
 //! A server gets a [`Socket`], which sends the commands of all locks in one write, from any thread
 //! and without waiting. redis-rs has no equivalent, but it still authenticates and parses the
-//! replies. Clusters, and servers with certificates that only redis-rs knows, get connections of
-//! redis-rs. The application can also bring its own.
+//! replies. Clusters, and servers whose TLS certificates are configured in redis-rs, use redis-rs
+//! connections instead. The application can also supply its own connection.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -75,9 +75,9 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Channel for C {
     }
 }
 
-/// A connection of redis-rs.
+/// Wraps a redis-rs connection, to bypass its `ConnectionLike` implementation.
 ///
-/// Its `ConnectionLike` boxes each future (`aio/multiplexed_connection.rs` of redis-rs 1.8.5), so
+/// That implementation boxes each future (`aio/multiplexed_connection.rs` of redis-rs 1.8.5), so
 /// the blanket `Channel` would allocate twice for each command.
 pub(crate) struct Multiplexed(pub(crate) MultiplexedConnection);
 
@@ -126,8 +126,8 @@ impl Queue {
 
     /// Returns the recipient of the next reply.
     fn pop(&mut self) -> Option<Recipient> {
-        // If a server sends an unsolicited reply, the next recipient may still be in the open
-        // batch.
+        // Close the open batch if the next recipient is still in it, which can happen if a server
+        // sends an unsolicited reply.
         if self.waiting.len() <= self.batcher.len() {
             self.close_batch();
         }
@@ -163,8 +163,9 @@ impl Socket {
         settings: &RedisConnectionInfo,
         inbox: Inbox,
     ) -> RedisResult<Self> {
-        // redis-rs 1.8.5 authenticates only as a part of a new connection: `setup_connection` in
-        // `aio/mod.rs` is private. It has then read all replies, so its connection can be dropped.
+        // Authenticate through a temporary redis-rs connection. redis-rs 1.8.5 authenticates only
+        // as a part of a new connection: `setup_connection` in `aio/mod.rs` is private. By the time
+        // it returns, it has read all its replies, so the connection can be dropped.
         drop(MultiplexedConnection::new(settings, Limited::new(stream.clone())).await?);
 
         let shared = Shared { stream, queue: Mutex::default(), is_full: Notify::new(), inbox };
@@ -228,7 +229,8 @@ impl Socket {
     /// Sends the queued commands. If the write would block, the socket's task sends the rest later.
     pub(crate) fn flush(&self) {
         if self.0.shared.flush().is_err() {
-            // The task waits until the socket is writable, or finds the error.
+            // Wake the socket's task, which waits until the socket is writable, or runs into the
+            // same error.
             self.0.shared.is_full.notify_one();
         }
     }
@@ -265,8 +267,8 @@ impl Shared {
             }
         };
 
-        // The flag is set under the same mutex, or a command could join the emptied queue, and
-        // would never get a reply.
+        // Set `is_broken` and empty the queue under one lock of the mutex. Otherwise a command
+        // could join the emptied queue, and never get a reply.
         let waiting = {
             let mut queue = lock(&self.queue);
             queue.is_broken = true;
@@ -315,7 +317,8 @@ impl Shared {
             let reply = match resp::next(&mut rest, &mut input.parser)? {
                 Some(Value::Push { .. }) => continue,
                 Some(value) => Ok(value),
-                // The application may have a large value under the name of a lock.
+                // Skip this reply and keep the connection: the lock's key may simply hold a large
+                // application value.
                 None if rest.len() > MAX_REPLY => {
                     input.unwanted = Rest::ONE_VALUE;
                     Err((redis::ErrorKind::Client, TOO_LONG).into())
@@ -412,7 +415,8 @@ impl Limited {
         Self { stream, incomplete: Vec::new(), refusal: None }
     }
 
-    /// Returns the server's reason for the end of the connection, if it has given one.
+    /// Replaces `error` with the server's reason for closing the connection, if the server gave
+    /// one.
     fn ended(&mut self, error: io::Error) -> io::Error {
         self.refusal.take().map_or(error, |it| io::Error::new(io::ErrorKind::ConnectionAborted, it))
     }

@@ -35,8 +35,8 @@ impl Node {
         channel: &str,
         on_message: impl Fn(&[u8]) + Send + Sync + 'static,
     ) -> Result<Listening, NodeError> {
-        // Clients of commit c9ff9eb notify on another channel. Each channel gets a separate
-        // command, because the user may lack the ACL permission for either.
+        // Also subscribe to the older channel, on which clients of commit c9ff9eb notify. Each
+        // channel gets a separate command, because the user may lack the ACL permission for either.
         let channels = [channel, &channel.replace(NOTIFY_CHANNEL, CALL_CHANNEL)];
         self.within_connect_timeout(async {
             match (connection.channel.subscriber(), &connection.server) {
@@ -87,7 +87,8 @@ async fn by_transport(
         (Err(error), Err(_)) => return Err(error),
         (new, old) => new.into_iter().chain(old),
     };
-    // The end of either stream ends both. Otherwise waiters would rely on a channel that is gone.
+    // Stop listening on both channels when either stream ends. Otherwise waiters would rely on a
+    // channel that is gone.
     let with_end = streams.map(|messages| messages.map(Some).chain(stream::iter([None])));
     let mut messages = stream::select_all(with_end);
     let listen = async move {

@@ -54,7 +54,7 @@ impl Tls {
             Some(old)
                 if old.has_refused && now >= old.read_at.saturating_add(MIN_RELOAD_INTERVAL) =>
             {
-                // If the file cannot be read now, the other nodes still need the old roots.
+                // Keep the old roots if the reload fails: the other nodes still need them.
                 read().map_or_else(|_| old.config.clone(), Arc::new)
             }
             Some(old) => return Ok(old.config.clone()),
@@ -78,9 +78,10 @@ impl Tls {
 pub(crate) fn note_error_of_redis_rs(error: &redis::RedisError) {
     static NEXT_READING: Mutex<Instant> = Mutex::new(Instant::ZERO);
 
-    // redis-rs 1.8.5 has this function only if no crate has enabled `tls-native-tls` or
-    // `tls-rustls-webpki-roots` (`lib.rs`), which no `cfg` of ours can see. If redis-rs has the
-    // function, the import below shadows this stub.
+    // A fallback for builds in which redis-rs lacks `invalidate_cert_bundle`. redis-rs 1.8.5 has
+    // that function only if no crate has enabled `tls-native-tls` or `tls-rustls-webpki-roots`
+    // (`lib.rs`), and our `cfg` cannot see those features. If redis-rs has the function, the import
+    // below shadows this stub.
     #[expect(dead_code, reason = "our own features leave redis-rs its function")]
     const fn invalidate_cert_bundle() {}
 
@@ -91,7 +92,7 @@ pub(crate) fn note_error_of_redis_rs(error: &redis::RedisError) {
     // 0.23.49, "invalid peer certificate" (`Display` in its `error.rs`). If that text changes, a
     // new CA needs a restart of the process.
     if now >= *next_reading && error.to_string().contains("certificate") {
-        // An import by name would not compile if the function is missing.
+        // Use a glob import, which compiles even if redis-rs lacks `invalidate_cert_bundle`.
         use redis::*;
 
         invalidate_cert_bundle();
@@ -161,7 +162,8 @@ impl Stream for TlsStream {
     }
 
     fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Decrypted bytes may be waiting in the session even if the socket has none.
+        // Wait for the socket only if the TLS session needs more input. It may already hold
+        // decrypted bytes, even if the socket has none.
         if lock(&self.session).wants_read() {
             self.tcp.poll_read_ready(cx)
         } else {

@@ -15,7 +15,8 @@ use crate::node::error::NodeError;
 use crate::node::primary::{HostAndPort, SentinelReply, choose};
 use crate::node::{Inbox, ServerInfo};
 
-/// How long sentinels may disagree after a failover, without that being a problem to report.
+/// How long sentinels may disagree after a failover before the health check reports a second
+/// primary.
 ///
 /// Sentinels announce the primary to each other every 2 s (`sentinel_publish_period` in
 /// `sentinel.c` of Redis 7.0.15), and `Poll` queries them each second.
@@ -55,8 +56,8 @@ impl Audit<'_> {
         let compare = |(index, reply)| self.compare(index, reply, &followed);
         let mut differences = join_all(others.map(compare)).await;
 
-        // In a planned failover, both servers are primaries for some seconds (see `FailoverWatch`).
-        // The health check would report that as a second primary.
+        // Don't report a second primary during a planned failover, in which both servers are
+        // primaries for some seconds (see `FailoverWatch`).
         let has_two = differences.iter().any(|it| matches!(it, Problem::OtherPrimary { .. }));
         if has_two && is_failing_over(&mut poll).await {
             differences = differences.into_iter().map(attribute_to_failover).collect();

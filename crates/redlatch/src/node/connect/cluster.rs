@@ -34,15 +34,16 @@ impl Channel for Cluster {
     }
 
     fn unreachable_primaries(&self) -> BoxFuture<'static, RedisResult<Vec<String>>> {
-        // The user needs the ACL permission for this command anyway.
+        // Probe with `CLUSTER SLOTS`, for which the user needs the ACL permission anyway.
         let command = redis::cmd("CLUSTER").arg("SLOTS").clone();
         let replies = fan_out(self.0.clone(), command);
         Box::pin(async {
             let replies = replies.await?;
             let mut primaries = replies.first().map(|(_, it)| primaries(it)).unwrap_or_default();
-            // With `cluster-preferred-endpoint-type unknown-endpoint`, `CLUSTER SLOTS` names no
-            // hosts (`addNodeToNodeReply` in `cluster.c` of Redis 7.0.15). By their addresses, all
-            // primaries would then look unreachable, so compare the counts first.
+            // Compare the counts before the addresses. With
+            // `cluster-preferred-endpoint-type unknown-endpoint`, `CLUSTER SLOTS` names no hosts
+            // (`addNodeToNodeReply` in `cluster.c` of Redis 7.0.15), so no address would match, and
+            // all primaries would look unreachable.
             if primaries.len() <= replies.len() {
                 return Ok(Vec::new());
             }
@@ -84,7 +85,7 @@ fn primaries(slots: &Value) -> BTreeSet<String> {
 /// server, which redirects it (`get_connection` in `cluster_handling/async_connection/mod.rs`).
 /// After its retries, it returns only the last error (`choose_response` in `request.rs` there). For
 /// a bare redirection, `Diagnosis::of` would advise the user to use a cluster client. The word
-/// "redirections" prevents that.
+/// "redirections" in the new text suppresses that advice.
 fn explain_redirection(error: RedisError) -> RedisError {
     match (error.code(), error.redirect_node()) {
         (Some(code), Some((address, _))) => {
@@ -139,13 +140,14 @@ impl Connector {
         // (`get_connection_info` in `cluster_handling/mod.rs`). So set `TCP_NODELAY` again, or
         // Nagle's algorithm would delay commands: see `connection_info` in `url.rs`.
         let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
-        // The cluster client of redis-rs 1.8.5 has no `response_timeout` by default, so a hung
-        // server would keep it from following a slot. That timeout also limits all retries
-        // together, unless `overall_response_timeout` is `None` (`cluster_handling/client.rs`).
+        // Set a `response_timeout`. The cluster client of redis-rs 1.8.5 has none by default, so a
+        // hung server would keep it from following a slot to another server. Also set
+        // `overall_response_timeout` to `None`, or the timeout would limit all retries together
+        // (`cluster_handling/client.rs`).
         let mut cluster = redis::cluster::ClusterClientBuilder::new([seed.clone()])
-            // redis-rs 1.8.5 waits this long for a hung server (`connect_and_check` in
-            // `cluster_handling/async_connection/mod.rs`), and must still connect to the others
-            // within our `timeout`.
+            // Allow only half of the time: redis-rs 1.8.5 waits this long for a hung server
+            // (`connect_and_check` in `cluster_handling/async_connection/mod.rs`), and must still
+            // connect to the others within our `timeout`.
             .connection_timeout(timeout / 2)
             .min_retry_wait(RETRY_WAIT_MS.0)
             .max_retry_wait(RETRY_WAIT_MS.1)

@@ -19,8 +19,8 @@ use crate::node::primary::{HostAndPort, SentinelReply, agreed_on};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new connection waits for the other sentinels after the first reply.
 const AFTER_FIRST: Duration = Duration::from_millis(200);
-/// How long it waits for the other sentinels after a majority agrees. The leader of a failover may
-/// still have newer information.
+/// How long a new connection waits for the other sentinels after a majority agrees. The leader of a
+/// failover may still have newer information.
 const AFTER_MAJORITY: Duration = Duration::from_millis(20);
 /// A primary that has not replied to a sentinel's pings for this long counts as down.
 ///
@@ -70,7 +70,8 @@ impl Poll {
         Self { results, _tasks: tasks }
     }
 
-    /// Returns the latest reply of each sentinel, unless it has failed since.
+    /// Returns the latest reply of each sentinel, or `None` for a sentinel whose last query failed
+    /// or that has not replied yet.
     pub(super) fn latest(&self) -> Vec<Option<SentinelReply>> {
         latest_replies(&self.results.borrow())
     }
@@ -155,7 +156,8 @@ impl Sentinel {
         &mut self,
         mut connection: MultiplexedConnection,
     ) -> Result<SentinelReply, NodeError> {
-        // Query the state first, so that the address is never older than the epoch.
+        // Send `SENTINEL MASTER`, which returns the epoch, before the query for the address, so
+        // that the address is never older than the epoch.
         let mut commands = redis::pipe();
         if clock::now() >= self.may_query_state_at {
             commands.cmd("SENTINEL").arg("MASTER").arg(&self.primary);
@@ -195,7 +197,8 @@ fn parse_reply(address: HostAndPort, state: &HashMap<String, String>) -> Sentine
     let field = |name| state.get(name).map(String::as_str);
     let number = |name| field(name)?.parse::<u64>().ok();
 
-    // During a failover, its leader already names the new primary and has the new epoch, but
+    // Use the health fields only if `state` describes the server at `address`. During a failover,
+    // the leading sentinel already names the new primary and has the new epoch, but
     // `SENTINEL MASTER` still describes the former primary. The new primary would look down. See
     // `sentinelGetCurrentMasterAddress` in `sentinel.c` of Redis 7.0.15.
     let (host, port) = &address;

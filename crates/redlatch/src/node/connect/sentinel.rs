@@ -51,8 +51,8 @@ impl FailoverWatch {
 }
 
 impl Connector {
-    /// Connects to the server that the sentinels choose: in a tie, to the first candidate that is a
-    /// primary.
+    /// Connects to the server that the sentinels choose. In a tie, tries all candidates, and takes
+    /// the first that turns out to be a primary.
     pub(super) async fn connect_to_primary(
         &self,
         credentials: Option<Credentials>,
@@ -89,10 +89,11 @@ impl Connector {
                     return Ok(Connected { watch: Some(watch), ..connected });
                 }
                 Some((Err(error), failed)) => {
-                    // Only `SENTINEL MASTER` shows that a sentinel names a replica (`role-reported`
+                    // If the server has turned out to be a replica, record that in the replies.
+                    // Among a sentinel's replies, only `SENTINEL MASTER` shows it (`role-reported`
                     // in `sentinel.c` of Redis 7.0.15), and the user may lack the ACL permission
-                    // for it. Without this flag, `choose` would stay with the replica, and the real
-                    // primary would not be tried.
+                    // for that command. Without `is_replica`, `choose` would stay with the replica,
+                    // and the real primary would not be tried.
                     let same =
                         latest.iter_mut().flatten().filter(|it| it.address == failed.address);
                     for reply in same {

@@ -23,13 +23,16 @@ use crate::node::resolve::Resolver;
 type Addresses<'a> = Box<dyn Iterator<Item = SocketAddr> + Send + 'a>;
 
 tokio::task_local! {
+    /// Passes the seed to the connection attempt that runs in this task.
+    ///
     /// In redis-rs 1.8.5, `Connect::connect_with_config` has no `self`
-    /// (`cluster_handling/async_connection/mod.rs`), so it cannot know the seed. The resolver that
-    /// redis-rs calls meanwhile stores the seed here.
+    /// (`cluster_handling/async_connection/mod.rs`), so it cannot know the seed. But redis-rs calls
+    /// our resolver during the attempt, and the resolver stores the seed here.
     static SEED: OnceCell<Seed>;
 }
 
-/// The resolver of a cluster client, which knows the host in the address of the cluster.
+/// The resolver of a cluster client. It also carries the host of the seed, which is the server
+/// named in the cluster's address.
 #[derive(Clone)]
 pub(super) struct Seed {
     host: String,
@@ -45,7 +48,8 @@ impl Seed {
         Self { host, resolver }
     }
 
-    /// If `announced` has an IP address of the seed's host, returns it under that host's name.
+    /// If `announced` is an IP address of the seed's host, replaces it with the host's name. Also
+    /// returns a resolver that maps the name back to that IP address.
     async fn rename(self, announced: ConnectionInfo) -> Option<(ConnectionInfo, Dial)> {
         let mut addr = announced.addr().clone();
         let ConnectionAddr::TcpTls { host, port, .. } = &mut addr else { return None };
@@ -98,9 +102,10 @@ async fn connect(
     let info = info.into_connection_info()?;
     let error = match MultiplexedConnection::connect_with_config(info.clone(), config.clone()).await
     {
-        // The error text comes from rustls, and no `ErrorKind` of redis-rs tells this error apart:
-        // see `note_error_of_redis_rs` in `tls.rs`. If the text changes, the seed's name is never
-        // tried. It is unconfirmed that native-tls has this word on every system.
+        // Detect a rejected certificate by the error text of rustls, because redis-rs has no
+        // separate `ErrorKind` for it: see `note_error_of_redis_rs` in `tls.rs`. If the text
+        // changes, the seed's name is never tried. It is unconfirmed that native-tls has this word
+        // on every system.
         Err(error) if error.to_string().contains("certificate") => error,
         result => return result.map(Shard),
     };
