@@ -311,7 +311,8 @@ impl Builder {
     /// have forgotten locks. Default: off.
     ///
     /// Set it to the longest ttl that any client uses; all clients must set the same value. A new
-    /// node is kept from voting once, unless you [declare it fresh](Redlatch::declare_fresh).
+    /// node is also kept from voting when it is first used, unless you [declare it
+    /// fresh](Redlatch::declare_fresh).
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -425,8 +426,8 @@ impl Builder {
         Self { query_timeout: ask_timeout, ..self }
     }
 
-    /// Sets the first lock's wait, for the CLI, which takes only one lock. See
-    /// [`NodeList::with_first_wait`].
+    /// Sets how long the client's first acquire waits for the remaining nodes once it has a
+    /// majority. This is for the CLI, which takes only one lock. See [`NodeList::with_first_wait`].
     #[doc(hidden)]
     pub fn first_wait(self, first_wait: Duration) -> Self {
         Self { first_wait, ..self }

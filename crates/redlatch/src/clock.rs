@@ -56,7 +56,7 @@ pub(crate) struct Elapsed;
 pub(crate) struct Alarm(Option<(Instant, Sleep)>);
 
 impl Alarm {
-    /// Completes at `at` or earlier.
+    /// Completes at `at` or earlier. Never completes if `at` is `None`.
     pub(crate) async fn ring(&mut self, at: Option<Instant>) {
         let Some(at) = at else { return std::future::pending().await };
         self.0.take_if(|(rings_at, _)| at < *rings_at);

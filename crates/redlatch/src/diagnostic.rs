@@ -181,7 +181,7 @@ pub enum Problem {
     NotMarked {
         /// The lock of the run.
         resources: Resources,
-        /// The latest error of each node that has failed, after the node's name.
+        /// The latest error of each node that has failed, prefixed with the node's name.
         errors: Vec<String>,
     },
     /// The node is one of several primaries of a Redis Cluster, but is listed as a single server.
@@ -347,7 +347,8 @@ impl Problem {
                 "list a primary instead, or make this server one (`REPLICAOF NO ONE`)",
             ),
             Self::Evicts { policy } => {
-                // This policy evicts by expiry, and locks expire before fences.
+                // `volatile-ttl` evicts the keys that expire soonest, and locks expire before
+                // fences.
                 let what = match policy.as_str() {
                     "volatile-ttl" => "locks, those that expire next first, and then fence numbers",
                     _ => "locks and fence numbers",

@@ -33,7 +33,7 @@ impl Closing {
 
     /// Waits for `step`, unless the client closes first.
     pub(crate) async fn interrupt<T>(&self, step: impl Future<Output = T>) -> Result<T, Error> {
-        // Created before the check, so that no signal is missed in between.
+        // Create the future before the check, so that no signal is missed in between.
         let begins = self.begins.notified();
         self.check()?;
         tokio::select! {
@@ -55,7 +55,7 @@ pub(crate) struct HolderState {
 /// The state of the work that runs under a lock, as far as the client can observe it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// The application has the guard, or the work has not begun.
+    /// The client sees no work: the application holds the guard itself, or the work has not begun.
     #[default]
     Unseen,
     /// A thread is inside the work, and cannot be stopped.

@@ -78,7 +78,8 @@ impl Environment for System {}
 
 /// Calls `f` with the environment of this thread.
 pub(crate) fn with<T>(f: impl FnOnce(&dyn Environment) -> T) -> T {
-    // `with` would panic if a guard in another thread-local is dropped after `ENTERED`.
+    // Use `try_with`: when a thread exits, a guard in another thread-local may be dropped after
+    // `ENTERED`, and `with` would then panic.
     match ENTERED.try_with(|entered| entered.borrow().clone()) {
         Ok(Some(entered)) => f(&*entered),
         Ok(None) | Err(_) => f(of_thread()),

@@ -147,7 +147,8 @@ impl Builder {
         let adjusting = cluster.clone();
         let adjust_options = Box::new(move |resources: &Resources, options: crate::Options| {
             let resources = resources.prefixed(&adjusting.key_prefix);
-            // A lock that the test rejects stays rejected, so waiting is pointless.
+            // Make only one attempt if the test has told the nodes to reject this lock. It stays
+            // rejected, so waiting is pointless.
             let is_rejected = resources.names().any(|name| lock(&adjusting.nodes).withholds(name));
             if is_rejected { options.once() } else { options }
         });

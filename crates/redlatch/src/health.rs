@@ -23,14 +23,15 @@ const MAX_TIMEOUTS: u32 = 10;
 const MAX_READING: Duration = Duration::from_secs(1);
 /// The ttl of the lock that the check takes.
 const TRIAL_TTL: Duration = Duration::from_secs(10);
-/// How many locks the check takes for each primary of a cluster. The names are random. With this
-/// many, all locks miss a primary with an even share of the slots less than once in a million
-/// checks.
+/// How many locks the check takes for each primary of a cluster.
+///
+/// The names are random. With this many, the chance that no lock lands on a primary with an even
+/// share of the slots is less than one in a million.
 const TRIALS_PER_PRIMARY: usize = 16;
 /// How many times the clock of a node is read: enough for a median.
 const READINGS: usize = 7;
-/// The fraction of the node timeout that the median latency may reach, as a divisor. The slowest
-/// replies take twice the median and more.
+/// A node counts as slow if its median latency exceeds the node timeout divided by this number. The
+/// slowest replies take twice the median and more.
 const MAX_LATENCY_SHARE: u32 = 2;
 
 /// The result of [`Redlatch::check_health`](crate::Redlatch::check_health).
@@ -231,7 +232,8 @@ async fn run_checks(node: &Arc<Node>, trial: &Trial) -> Result<CheckResults, Nod
         checks.unwrap_or_else(|_| Err(node.timed_out()))
     };
 
-    // Only a connection opened before the check can have died while it was idle.
+    // Retry after a timeout only if the connection was opened before the check. No other connection
+    // can have died while it was idle.
     let was_connected = node.generation().is_some();
     if was_connected { node.retry_after_timeout(attempt).await } else { attempt().await }
 }
@@ -251,7 +253,8 @@ impl Prober<'_> {
         let (latency, clock) = self.read_clock().await?;
         let info = clock::timeout(self.node.query_timeout(), self.connection.server_info()).await;
         let info = info.unwrap_or_else(|_| Err(self.node.timed_out()))?;
-        // Skip the trial on a cluster's primary: its result would depend on the random name.
+        // Skip the trial lock on a cluster primary that is listed as a single server: the result
+        // would depend on the slot of the random name.
         let obstacle = match self.is_part_of_cluster(&info).await? {
             true => Some(Problem::PartOfCluster),
             false => self.lock_problem(trial, info.server_count()).await,
@@ -267,7 +270,8 @@ impl Prober<'_> {
     }
 
     async fn is_part_of_cluster(&self, info: &ServerInfo) -> Result<bool, NodeError> {
-        // The application's own connection may be a cluster client, which reaches all slots.
+        // Check only our own sockets. The application's connection may be a cluster client, which
+        // reaches all slots.
         if !info.is_cluster() || self.connection.socket().is_none() {
             return Ok(false);
         }
@@ -354,8 +358,8 @@ impl Prober<'_> {
         join_all(trials.iter().map(|it| self.try_lock(it))).await.into_iter().collect()
     }
 
-    /// Runs a script that reads the server's identity, as the restart guard does, but stores it
-    /// under another key.
+    /// Checks that scripts can read the server's identity, which the restart guard needs. Stores
+    /// the identity under the trial lock's key, not under the guard's.
     async fn try_guard(&self, trial: &Trial) -> Result<(), NodeError> {
         let key = trial.context.resources.names().next();
         let command = redis::cmd("EVALSHA").arg(DECLARE_FRESH.sha1).arg(1).arg(key).clone();
@@ -384,9 +388,9 @@ impl Prober<'_> {
                 return Some(unreachable_problem(&error));
             }
 
-            // The error for a denied command names the user, who may be called `valkey`, so the
-            // word "key" alone does not show that a key was denied. See `getAclErrorMessage` in
-            // `acl.c` of Redis 7.2.4.
+            // Tell a denied key from a denied command. The word "key" alone is not enough, because
+            // the error for a denied command names the user, who may be called `valkey`. See
+            // `getAclErrorMessage` in `acl.c` of Redis 7.2.4.
             let names_key = error.text.contains("key") && !error.text.contains(" to run ");
             let is_about_key = error.text.starts_with("NOPERM") && names_key;
             let error = error.to_string();

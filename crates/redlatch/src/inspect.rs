@@ -58,7 +58,8 @@ pub(crate) async fn find_holder(
             let sighting =
                 reply.map_or_else(|it| Sighting::of_error(it.text.as_bytes()), |it| Some(it.0));
             match sighting.map(|it| (it, it.content())) {
-                // Report a key without a ttl here, because a rejected `SET NX` does not show it.
+                // Remember a key without a ttl, and report it if no node shows a holder. A rejected
+                // `SET NX` does not reveal such a key.
                 Some((_, Content::Record)) => record = Holder::of_content(Content::Record),
                 Some((_, Content::Free | Content::Foreign)) | None => {}
                 Some((it, Content::Lock | Content::Reserved)) => {
@@ -102,8 +103,8 @@ pub(crate) async fn read_key(
     let name = context.resources.names().next().unwrap_or_default();
     let held = node.send(connection, redis::cmd("GET").arg(name).clone()).await;
     let held = match held.map_err(NodeError::from) {
-        // The plain dialect's minimal ACL lacks `+get`. This `SET` also returns the value, and
-        // changes nothing.
+        // Fall back to `SET`, because the plain dialect's minimal ACL lacks `+get`. This form of
+        // `SET` also returns the value, and changes nothing.
         Err(error) if error.kind == NodeErrorKind::Forbidden => {
             let mut get = redis::cmd("SET");
             get.arg(name).arg(&["", "IFEQ", "", "GET", "KEEPTTL"]);
@@ -113,7 +114,8 @@ pub(crate) async fn read_key(
     };
     let left = node.send(connection, query).await?;
     Ok(match held {
-        // The key expired between the two commands, or the user may not read it.
+        // Return only the time to live if the key expired between the two commands, or the user may
+        // not read its value.
         Ok(_) if left == redis::Value::Int(-2) => left,
         Err(error) if error.kind == NodeErrorKind::Forbidden => left,
         held => redis::Value::Array(vec![held?, left, redis::Value::Int(0)]),
@@ -157,7 +159,7 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
             Some(nonce) => (nonce, score - POLLER_SCORE as f64),
             None => (&**member, *score),
         };
-        // The holder may still be in the queue, but does not wait.
+        // Leave out the holder, which may still be in the queue although it no longer waits.
         let waits = holder.is_none_or(|token| !token.to_hex().starts_with(nonce));
         Some((since, parse(nonce).filter(|_| waits)?.0))
     };
@@ -166,7 +168,7 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
     waiters.into_iter().map(|(_, client)| client).collect()
 }
 
-/// Runs a query that no lock depends on against one node.
+/// Runs a query on one node, with the timeout for queries that no lock depends on.
 pub(crate) async fn query<T, F: Future<Output = Result<T, NodeError>>>(
     node: &Arc<Node>,
     query: impl Fn(Connection) -> F,

@@ -33,7 +33,7 @@ pub(crate) struct Notifications {
     subscriptions: Box<[Subscription]>,
     /// The first half of every nonce of this client.
     client_id: OnceLock<u64>,
-    /// The node list, whose mark is embedded in the client id.
+    /// The node list, whose digest is embedded in the client id.
     list: NodeList,
     nonces: AtomicU64,
     waiters: Mutex<Waiters>,
@@ -69,7 +69,7 @@ struct Subscription {
 
 impl Subscription {
     const CLOSED: u64 = 0;
-    /// The generation of an in-memory node.
+    /// The value of `generation` for an in-memory node, whose subscription is always open.
     #[cfg(feature = "test-util")]
     const ALWAYS: u64 = u64::MAX;
 
@@ -120,9 +120,11 @@ impl Notifications {
         }
     }
 
-    /// Returns 16 bytes that are never used again (R3). The first half identifies this client to
-    /// the nodes. The second half is a counter, so that consecutive nonces differ, and 40 random
-    /// bits, so that the copies of a running virtual machine do not continue with the same nonces.
+    /// Returns 16 bytes that are never used again (R3).
+    ///
+    /// The first half identifies this client to the nodes. The second half has a counter and 40
+    /// random bits. The counter makes consecutive nonces differ. The random bits keep the copies of
+    /// a running virtual machine from continuing with the same nonces.
     pub(crate) fn nonce(&self) -> std::io::Result<[u8; 16]> {
         const RANDOM_BITS: u32 = 40;
         let client = match self.client_id.get() {
@@ -187,7 +189,8 @@ impl Notifications {
                 subscribed.insert(id);
             } else if node.can_notify() {
                 let mut task = lock(&subscription.task);
-                // Check the handle: the task may have died with its runtime.
+                // A stored handle does not prove that the task runs: it may have died with its
+                // runtime.
                 let is_running = task.as_ref().is_some_and(|task| !task.is_finished());
                 if !is_running && !lock(&self.waiters).is_closed {
                     let keep = keep_subscribed(Arc::downgrade(self), id, node.clone());
@@ -212,7 +215,8 @@ impl Notifications {
     /// task.
     fn end_task(&self, id: NodeId) -> bool {
         let Some(subscription) = self.subscriptions.get(id.index()) else { return true };
-        // Lock first, or a new waiter could rely on the task just before it ends.
+        // Lock `task` before checking for waiters. Otherwise a new waiter could see the task as
+        // running just before it ends.
         let mut task = lock(&subscription.task);
         let is_unused = self.is_unused();
         if is_unused {
@@ -293,7 +297,8 @@ async fn keep_subscribed(notifications: Weak<Notifications>, id: NodeId, node: A
         {
             let end = Arc::new(Notify::new());
             let _open = OpenSubscription::new(&notifications, id, connection.generation, &end);
-            // Holding the connection would keep it open after it is replaced.
+            // Drop our clone of the connection, which would otherwise keep it open after it is
+            // replaced.
             drop(connection);
             delay = min;
             tokio::select! {

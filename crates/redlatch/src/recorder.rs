@@ -16,9 +16,10 @@ mod on {
     use crate::metrics::handles::{Counter, Gauge, Histogram, Labels};
     use crate::metrics::{self as table, Metric};
 
-    /// `acquire`, `seal`, `extend`, `release`.
+    /// The number of values of the `command` label: `acquire`, `seal`, `extend`, `release`.
     const COMMANDS: usize = 4;
-    /// `accepted`, `rejected`, `quarantined`, `failed`, `silent`.
+    /// The number of outcomes of a command: `accepted`, `rejected`, `quarantined`, `failed`,
+    /// `silent`.
     const OUTCOMES: usize = 5;
 
     /// The handles of one client. Where a metric has a label, its handles are in the order of the
@@ -263,7 +264,7 @@ mod on {
 
     const fn command_of(op: &Op) -> usize {
         match op {
-            // A repair belongs to a renewal, and is not an acquire attempt.
+            // Count a repair as `extend`: it belongs to a renewal, and is not an acquire attempt.
             Op::Acquire { .. } if op.is_repair() => 2,
             Op::Acquire { .. } => 0,
             Op::Seal { .. } => 1,
@@ -399,7 +400,7 @@ mod off {
 #[cfg(not(any(feature = "metrics", feature = "metrics-0_25")))]
 pub(crate) use off::{ClientMetrics, LockMetrics, NodeMetrics};
 
-/// How a hold ended, in the order of the label's values.
+/// How a hold ended. The variants are in the order of the values of the `end` label.
 #[derive(Clone, Copy)]
 pub(crate) enum End {
     Released,

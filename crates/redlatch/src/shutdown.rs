@@ -7,10 +7,13 @@ use redlatch_types::Resources;
 use crate::client::{Inner, Redlatch};
 use crate::ending::Work;
 
-/// How long a call has to drop its suspended work, before the client assumes that its future is no
-/// longer polled. A wrong guess is harmless, because the work cannot resume in either case.
+/// How long `shutdown` waits for a call to notice its loss and drop its suspended work.
+///
+/// After this time, the client assumes that the call's future is no longer polled, and releases the
+/// lock itself. A wrong guess is harmless, because the work cannot resume in either case.
 const POLL_GRACE: Duration = Duration::from_millis(100);
-/// How long the releases that `shutdown` itself begins may take, even if holders get no time.
+/// The minimum time that `shutdown` waits for the releases that it starts itself, even if `within`
+/// is zero.
 const MIN_RELEASE_TIME: Duration = Duration::from_millis(250);
 
 impl Redlatch {
@@ -71,8 +74,8 @@ impl Redlatch {
         closing.begin();
         let mut unfinished = engine.cancel_acquires();
 
-        // Spawn a task: if work under a lock calls `shutdown`, that work is dropped when it loses
-        // its lock.
+        // Run the rest in a task, which outlives this future. If work under a lock has called
+        // `shutdown`, this future is dropped with that work when it loses its lock.
         let inner = self.inner.clone();
         let rest = engine.spawn(async move { end_locks(&inner, within).await });
         unfinished.extend(rest.await.unwrap_or_default());
@@ -83,7 +86,8 @@ impl Redlatch {
     }
 }
 
-/// Returns the resources of the locks that their holders have not released in time.
+/// Waits for holders to finish, and then takes their locks away. Returns the resources of the locks
+/// that were not released in time.
 async fn end_locks(client: &Inner, within: Duration) -> Vec<Resources> {
     let Inner { engine, notifications, settings, .. } = client;
     engine.drain(within).await;

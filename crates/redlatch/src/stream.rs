@@ -39,10 +39,11 @@ macro_rules! stream {
                 let mut read = 0;
                 let result = self.try_io(tokio::io::Interest::READABLE, || {
                     read = rustix::io::read(self, &mut *buffer)?;
-                    // A short read has emptied the socket. But `try_io` of tokio 1.54 clears the
-                    // readiness only on `WouldBlock` (`runtime/io/registration.rs`), so each reply
-                    // would cost a second, empty read. tokio's own `poll_read` saves that system
-                    // call in the same way (`io/poll_evented.rs`).
+                    // Report `WouldBlock` to `try_io` after a short read, which has emptied the
+                    // socket. `try_io` of tokio 1.54 clears the readiness only on `WouldBlock`
+                    // (`runtime/io/registration.rs`), so each reply would otherwise cost a second,
+                    // empty read. tokio's own `poll_read` saves that system call in the same way
+                    // (`io/poll_evented.rs`).
                     let is_all = 0 < read && read < buffer.len();
                     if is_all { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
                 });

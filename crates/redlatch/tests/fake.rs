@@ -176,7 +176,8 @@ fn programs_without_async_have_it_too() {
     assert!(!guard.is_valid());
 }
 
-/// The blocking API is meant for programs without async, but they may have a `#[tokio::main]` too.
+/// The blocking API is meant for programs without async, but must also work under `#[tokio::main]`,
+/// beyond tokio's cooperative budget.
 #[tokio::test]
 async fn the_blocking_api_outlasts_the_budget_of_a_task() {
     let redlatch = redlatch::blocking::Redlatch::from(Redlatch::fake().expect("a fake").0);
@@ -439,7 +440,8 @@ fn sizes<const N: usize>(redlatch: &Redlatch) -> [usize; 4] {
     ]
 }
 
-/// If each call kept several copies of its work, a few nested calls would overflow the stack.
+/// A call's future must contain its work only once. If each call kept several copies, a few nested
+/// calls would overflow the stack.
 #[test]
 fn a_call_keeps_one_copy_of_its_work_and_is_send_and_sync() {
     const WORK: usize = 16 * 1_024;
@@ -464,7 +466,8 @@ macro_rules! chain {
 
 chain!(deep_work a b c d e f g h i j k l m n o p q r s t u v w x y z);
 
-/// With more layers around the work, rustc reaches its recursion limit when it proves `Send`.
+/// Guards against more `async` layers around the work, with which rustc would reach its recursion
+/// limit when it proves `Send`.
 #[tokio::test]
 async fn work_that_is_26_calls_deep_compiles_below_lead_once_and_using() {
     async fn job(redlatch: &Redlatch) -> Result<(), Error> {

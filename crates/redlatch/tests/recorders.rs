@@ -1,5 +1,5 @@
-//! Each version of `metrics` whose feature is enabled gets the metrics. The gate enables both, and
-//! `just check-crates` each alone.
+//! Each version of `metrics` whose feature is enabled gets the metrics. The gate runs this test
+//! with both features, and `just check-crates` with each feature alone.
 #![cfg(any(feature = "metrics", feature = "metrics-0_25"))]
 
 use std::collections::BTreeSet;

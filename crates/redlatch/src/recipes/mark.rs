@@ -83,12 +83,13 @@ impl Redlatch {
 }
 
 struct Mark {
-    /// Weak, so that the background rounds end when the client is dropped.
+    /// Weak, so that the background retries end when the client is dropped.
     client: Weak<Inner>,
     keys: Arc<[Arc<LockContext>]>,
     /// The in-flight commands. Each yields its node, and whether the node has stored the marker.
     pending: FuturesUnordered<BoxFuture<'static, (NodeId, Result<bool, NodeError>)>>,
-    /// The latest error of each node that has not replied since, with the node's name.
+    /// The latest error of each node, prefixed with the node's name. A later reply from the node
+    /// removes its error.
     errors: BTreeMap<usize, String>,
     token: Token,
     since: Instant,
@@ -202,7 +203,8 @@ async fn store(
     };
 
     match run(MARK).await {
-        // The node lacks `MARK`, and the Redis user may not send scripts.
+        // The node lacks `MARK`, and the Redis user may not send scripts. Fall back to separate
+        // steps: extend the key, replace its token with the marker, and set its ttl.
         Err(error) if error.kind == NodeErrorKind::Forbidden => run(EXTEND).await?,
         result => return result,
     };
@@ -211,7 +213,8 @@ async fn store(
     let is_stored =
         query(node, |connection| revoke::replace_key(node, connection, key, done)).await?;
     if is_stored {
-        // The winner's key may outlive `keep`, and an extension does not shorten it.
+        // Set the ttl explicitly: the lock's key may have more time left than `keep`, and the
+        // extension above never shortens a ttl.
         let expire = &redis::cmd("PEXPIRE").arg(name).arg(ttl_ms).clone();
         drop(query(node, |it| async move { Ok(node.send(&it, expire.clone()).await?) }).await);
     }

@@ -145,7 +145,8 @@ impl Redlatch {
         Ok(contest.is_done() == Some(true))
     }
 
-    /// Takes the lock of a run, unless another client has won it. The winner gets the guard.
+    /// Acquires the lock for one run of a job, unless another client has won that run. If this
+    /// client wins, returns the guard in [`Outcome::Ran`].
     #[doc(hidden)]
     pub async fn compete(&self, name: Resources, keep: Options) -> Result<Outcome<Guard>, Error> {
         let cleanups = Cleanups::default();
@@ -197,8 +198,8 @@ impl Redlatch {
         }
     }
 
-    /// Extends the initial claim on a run into a lock with these options. If that fails, the claim
-    /// is released.
+    /// Extends `claim`, the lock with which this client has won a run, to the ttl in `options`. If
+    /// that fails, the claim is released.
     async fn prolong(
         &self,
         claim: Guard,

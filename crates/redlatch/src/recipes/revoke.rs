@@ -14,7 +14,8 @@ use crate::lease::LeaseParts;
 use crate::node::{Connection, Node, NodeError, NodeErrorKind, resp, run_script};
 use crate::{clock, inspect};
 
-/// Enough time to release the lock.
+/// The ttl of the lease that `revoke_now` builds in order to release the lock. It only has to
+/// outlast that release.
 const RELEASE_TTL: Duration = Duration::from_secs(60);
 /// The vote of a node that has no key to revoke.
 const FREE: Vote = Vote::Rejected { remaining: None };
@@ -147,7 +148,8 @@ async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Vec<Sigh
     Ok(sightings)
 }
 
-/// Revokes a writer's token on the nodes that had no key: see [`Replacement::of_writer`].
+/// Revokes a holder's token on the nodes that had no key, in case the holder has rewritten its key
+/// there since: see [`Replacement::of_writer`].
 async fn revoke_repairs(
     nodes: &[Arc<Node>],
     keys: &[Arc<LockContext>],
@@ -190,7 +192,8 @@ pub(crate) async fn replace_key(
     if key.dialect.has_scripts(connection.compare) {
         let script = replacement.encode(name, |args| redis::Cmd::new().arg(args).clone());
         match run_script(node, &connection, script).await {
-            // The node lacks this script, and the Redis user may not send scripts.
+            // Fall back to plain commands below: the node lacks this script, and the Redis user may
+            // not send scripts.
             Err(error) if error.kind == NodeErrorKind::Forbidden => {}
             reply => return Ok(resp::with_value(&reply?, Replacement::is_accepted)),
         }

@@ -90,7 +90,8 @@ impl Semaphore {
         let seed = u128::from_be_bytes(redlatch.nonce()?) as u32;
         self.compare_permits();
 
-        // A call that times out in the local queue still looks for a free permit once.
+        // Wait in the client's local queue for a turn to query the nodes. A call that times out
+        // there still looks for a free permit once.
         let mut _place = line.clone().try_acquire_owned().ok();
         if _place.is_none() && !wait.is_zero() {
             let entry = line.clone().acquire_owned();
@@ -194,7 +195,7 @@ impl Semaphore {
                 .await
         });
 
-        // A free permit becomes an empty value.
+        // A free permit has no key, and its nil reply is converted to an empty `Vec`.
         redis::from_redis_value(reply.await.ok()?.ok()?).ok()
     }
 }

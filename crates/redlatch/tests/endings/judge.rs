@@ -1,4 +1,5 @@
-//! The clauses of the contract, as checks of a program's observations and of the nodes' keys.
+//! Checks the rules for how calls end, against what a program has observed and against the keys on
+//! the nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +24,8 @@ pub(crate) enum Breach {
     EndedLate,
     // No call reports success for a lock that was lost.
     SuccessAfterLoss,
-    /// The call has failed without a reason, or has not reached its ending, so it proves nothing.
+    /// The case proves nothing: the call has failed without a reason, or never reached the `Ending`
+    /// under test.
     MissedItsEnding,
 }
 
@@ -39,7 +41,7 @@ pub(crate) struct Judge {
     /// Whether the nodes have lost the lock of the latest work.
     is_lost: bool,
     is_stopped: bool,
-    /// The time of the stop or of the end of the work, whichever came last.
+    /// When the call was stopped, or when its work ended, whichever came last.
     ending_since: Option<Instant>,
 }
 
@@ -74,8 +76,8 @@ impl Judge {
         self.ending_since = Some(Instant::now());
     }
 
-    /// Checks that running work has its lock. If the work `can_go_on`, reporting the loss to it is
-    /// not enough.
+    /// Checks that the lock is not freed while its work runs. If `can_go_on` is `false`, freeing
+    /// the lock is allowed, but only after the loss was reported to the work.
     pub(crate) fn watch(&mut self, world: &World, names: &[&str], can_go_on: bool) {
         let Some(lease) = self.working.clone().filter(|_| !self.is_lost) else { return };
         if names.iter().all(|name| is_free(world, name)) {

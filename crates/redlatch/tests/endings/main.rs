@@ -15,7 +15,8 @@ use judge::Breach;
 use program::{Bug, Call, Case, Ending};
 use world::Layout;
 
-/// How often a call is stopped under each condition. Each condition draws different stop times.
+/// How many stop times are tried for each combination of layout, scripts and contention. Each
+/// combination draws different times.
 const MOMENTS: u64 = 8;
 
 #[test]
@@ -70,7 +71,8 @@ fn assert_holds(endings: &[Ending], moments: u64) {
     assert!(found.is_empty(), "{} kinds of cases break the contract", found.len());
 }
 
-/// Returns the cases for the call under each condition, with `moments` stop times each.
+/// Returns the cases for each combination of layout, scripts and contention, with `moments` stop
+/// times each.
 fn cases(call: Call, ending: Ending, moments: u64) -> Vec<Case> {
     let step_ms = program::LAST_MOMENT_MS / moments;
     let mut cases = Vec::new();

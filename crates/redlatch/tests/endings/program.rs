@@ -17,7 +17,8 @@ use crate::world::{Layout, World};
 pub(crate) const LAST_MOMENT_MS: u64 = 560;
 const TTL: Duration = Duration::from_secs(9);
 const NODE_TIMEOUT: Duration = ms(300);
-/// Enough for a release on the slow node, even if that node lacks the scripts.
+/// The timeout of `shutdown`. It is enough for a release on the slow node, even if that node lacks
+/// the scripts.
 const SHUTDOWN: Duration = ms(300);
 
 #[derive(Clone, Copy, Debug)]
@@ -129,9 +130,11 @@ impl Case {
         tokio::spawn(sleep(ms(200)).map(|()| drop(guards)));
     }
 
-    /// Returns how long the program may keep running after its work or its stop.
+    /// Returns how long the program may keep running after its work has ended or its call was
+    /// stopped.
     fn max_ending(self) -> Duration {
-        // `shutdown` also waits a moment to see that a future is not polled.
+        // Allow more time for `Unpolled`: `shutdown` first waits a moment to see whether the future
+        // is still polled.
         let slack = if self.ending == Ending::Unpolled { 300 } else { 50 };
         2 * NODE_TIMEOUT + ms(slack)
     }
@@ -165,7 +168,7 @@ impl Program {
             ended = &mut call => return ended,
         }
 
-        // Work that is not polled cannot finish, so it gets no time.
+        // Don't let `shutdown` wait for work that is not polled, which cannot finish.
         let is_stuck = ending == Ending::Unpolled && self.judge().is_working();
         let within = if is_stuck { Duration::ZERO } else { SHUTDOWN };
         let shutdown = self.client.shutdown_within(within).map(|_| Err("shut down".into()));
@@ -176,7 +179,7 @@ impl Program {
         tokio::select! {
             biased;
             ended = never_unless(ending != Ending::ShutdownAndJoin, shutdown) => {
-                // An exit runs no destructors.
+                // Exit before `call` is dropped, because a real exit runs no destructors.
                 self.world.exit();
                 ended
             }
@@ -231,7 +234,7 @@ impl Program {
 
         let ended = tokio::select! {
             biased;
-            // The release has to report the loss too.
+            // Ignore the loss here, to test that the release reports it too.
             _ = guard.lost() => Ok(()),
             ended = work => ended,
         };
@@ -254,7 +257,8 @@ impl Program {
         let _working = Working(&self);
         sleep(ms(150)).await;
 
-        // A leader that has lost its lock gets a second term without trouble.
+        // Apply the case's ending only to the first term. If a leader is elected again after a
+        // loss, its work returns normally.
         let ending = if self.judge().terms == 1 { self.case.ending } else { Ending::Returns };
         if let Ending::LostAtRenewal | Ending::LostAtRelease = ending {
             self.world.flush_majority();
@@ -287,7 +291,7 @@ impl Program {
     }
 
     fn judge(&self) -> MutexGuard<'_, Judge> {
-        // The work's panic passes through `Working`.
+        // Ignore poisoning: `Working` locks this mutex while a panic of the work unwinds.
         self.judge.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

@@ -25,7 +25,7 @@ pub(crate) const FOREIGN: Token = Token::new([0xbb; 16], 1);
 pub(crate) enum Layout {
     One,
     Three,
-    /// The last of three nodes is slow, as in the next two layouts.
+    /// The last of three nodes is slow. It is also slow in `Foreign` and `Rival`.
     Slow,
     /// The first node has a foreign key, so the slow node decides.
     Foreign,
@@ -62,7 +62,7 @@ pub(crate) struct World {
 
 struct Server {
     node: Node,
-    /// The SHAs of the scripts that the program has yet to send.
+    /// The SHAs of the scripts that this node lacks until the program sends their source.
     missing: BTreeSet<&'static [u8]>,
     channels: BTreeMap<Vec<u8>, mpsc::UnboundedSender<Vec<u8>>>,
 }
@@ -212,7 +212,8 @@ impl Transport for Link {
             return pending().await;
         }
 
-        // A task, because a command that is written arrives even if this future is dropped.
+        // Deliver the command in a task, because a command that has been written arrives even if
+        // this future is dropped.
         let link = self.clone();
         let command: Vec<_> = command.iter().map(|arg| arg.to_vec()).collect();
         let delivery = tokio::spawn(async move {
