@@ -33,8 +33,10 @@
 //! assert_eq!(steps, [1, 2, 3]);
 //!
 //! // Another client holds it. This returns immediately instead of waiting for 10 s.
-//! fake.contend("migration"); let result = migrate(&redlatch, async |_| panic!("without the
-//! lock")).await; assert!(matches!(result, Err(Error::Contended { .. }))); fake.free("migration");
+//! fake.contend("migration");
+//! let result = migrate(&redlatch, async |_| panic!("without the lock")).await;
+//! assert!(matches!(result, Err(Error::Contended { .. })));
+//! fake.free("migration");
 //!
 //! // The lock is lost in the middle. The work stops at its next await.
 //! let mut steps = Vec::new();

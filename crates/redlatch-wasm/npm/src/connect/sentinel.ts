@@ -22,7 +22,7 @@ const DOWN_MS = 3000;
  * How long to stop sending `SENTINEL MASTER` after a sentinel has denied it, because each denial
  * goes into the sentinel's ACL log.
  */
-const REFUSAL_BACKOFF_MS = 60_000;
+const REFUSAL_PAUSE_MS = 60_000;
 const AUTH_HINT =
     " (sentinels have their own login, which is set by `?sentinel_username=…&sentinel_password=…`)";
 
@@ -88,7 +88,7 @@ export class Sentinel {
         if (address === null) throw new NodeError(`knows no primary ${this.#primary}`);
         if (!Array.isArray(address) || address.length !== 2) throw unexpectedReplyError();
 
-        if (mayQueryState && !state) this.#mayQueryStateAt = performance.now() + REFUSAL_BACKOFF_MS;
+        if (mayQueryState && !state) this.#mayQueryStateAt = performance.now() + REFUSAL_PAUSE_MS;
 
         const reply = parseReply(address, Array.isArray(state) ? state : []);
         const hasSwitched = this.#named !== undefined && this.#named !== reply.name;
