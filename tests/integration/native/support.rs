@@ -242,7 +242,9 @@ pub(crate) fn channels(node: &RedisServer) -> Vec<String> {
 /// Counts the open connections, without the fixture's.
 pub(crate) fn connections(server: &RedisServer) -> usize {
     let list: String = server.query(&["CLIENT", "LIST"]);
-    list.lines().filter(|line| line.contains("user=default")).count()
+    // Virtual time pings the server on its Unix socket, without authentication. That connection
+    // stays open for a moment if another test forks meanwhile.
+    list.lines().filter(|line| line.contains("user=default") && !line.contains(" addr=/")).count()
 }
 
 /// Counts the connections that the server has ever accepted, without the one for this query.
