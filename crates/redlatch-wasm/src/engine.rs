@@ -1,4 +1,5 @@
-//! Checks for a JavaScript engine. Without one, each import of wasm-bindgen panics.
+//! Checks that the target has a JavaScript engine. Without one, calling any JavaScript function
+//! through wasm-bindgen panics.
 
 /// Fails on WASI, and in `cargo test` on the host.
 pub(crate) const fn check() -> Result<(), &'static str> {

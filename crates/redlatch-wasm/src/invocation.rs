@@ -28,8 +28,8 @@ extern "C" {
     fn new() -> Result<WebSocketPair, JsValue>;
 }
 
-/// How many microtasks [`end_of_tick`] waits for. This exceeds the number that run between a reply
-/// and the commands that the reply triggers.
+/// How many microtasks [`end_of_tick`] waits for. A reply takes fewer microtasks than this to
+/// trigger its follow-up commands, so those commands are queued before the wait ends.
 const TICK_STEPS: usize = 8;
 
 /// A function that returns `true` only when called in the invocation that created it.
@@ -72,10 +72,11 @@ thread_local! {
 
 /// An invocation that has connections.
 ///
-/// Finding the current invocation means calling the [`Mark`] of each candidate in turn, and in
-/// workerd each miss costs an exception. So only recent invocations are tried. Whenever a call
-/// resumes (after a reply, a timer, or the application's work), it moves its invocation to the
-/// front of `RECENT`. A wrong [`Hint`] costs at most an extra connection.
+/// To find the current invocation, we call the [`Mark`] of each candidate until one returns `true`.
+/// In workerd, each wrong candidate costs an exception, so only recent invocations are tried.
+/// Whenever a call resumes (after a reply, a timer, or the application's work), it moves its
+/// invocation to the front of `RECENT`, using a [`Hint`]. If the hint is wrong, the worst outcome
+/// is an extra connection.
 pub(crate) struct Invocation {
     is_current: Mark,
     recalled_at: Cell<Duration>,
@@ -85,8 +86,8 @@ pub(crate) struct Invocation {
 }
 
 impl Invocation {
-    /// Finds or creates the current invocation. `previous` is the invocation that sent this node's
-    /// last command.
+    /// Finds or creates the current invocation. `previous` is the invocation that sent the last
+    /// command to the calling node. It is tried early, and then updated to the result.
     pub(crate) fn current(previous: &Hint) -> Rc<Self> {
         let known = RECENT.with_borrow(|recent| Self::find(recent, previous.0.borrow().as_ref()));
         let current = known.unwrap_or_else(|| {
@@ -103,8 +104,8 @@ impl Invocation {
     }
 
     fn find(recent: &[Rc<Self>], previous: Option<&Rc<Self>>) -> Option<Rc<Self>> {
-        // Try fewer candidates if the node has no previous invocation. Its client is then new, and
-        // usually belongs to a new request, so a long search would be wasted.
+        // Try fewer candidates if `previous` is `None`. That means the client is new, and a new
+        // client usually belongs to a new request, which the search would not find anyway.
         let count = if previous.is_some() { WORKER_INVOCATIONS } else { MAX_INVOCATIONS };
         let since = steady().saturating_sub(WORKER_IDLE);
         let others = recent.iter().take(count).skip(1).filter(|it| it.recalled_at.get() >= since);
@@ -159,9 +160,9 @@ pub(crate) fn mark() -> Mark {
     if !has_isolated_requests() {
         return Box::new(|| true);
     }
-    // We know of no API that names the running invocation. But workerd throws if one invocation
-    // touches another's I/O object (see the top of this file), so an unused WebSocket serves as a
-    // probe.
+    // Create an unused WebSocket as a probe, because we know of no API that names the running
+    // invocation. workerd throws if one invocation touches another's I/O object (see the top of
+    // this file), so reading the socket's state succeeds only in this invocation.
     let socket =
         WebSocketPair::new().and_then(|pair| Reflect::get_u32(&pair, 0)).unwrap_or_default();
     let is_current =
@@ -192,8 +193,9 @@ pub(crate) fn steady() -> Duration {
     reading(performance_now())
 }
 
-/// Converts a clock reading to a duration, by way of whole microseconds. A float in seconds would
-/// round a Unix time, and a timer could then fire a few nanoseconds before the end of a lease.
+/// Converts a clock reading in milliseconds to a duration of whole microseconds. Converting through
+/// float seconds would round a Unix time, and a timer could then fire a few nanoseconds before the
+/// end of a lease.
 pub(crate) fn reading(millis: f64) -> Duration {
     Duration::from_micros((millis * 1e3) as u64)
 }

@@ -6,11 +6,12 @@ use core::sync::atomic::{AtomicU64, AtomicUsize};
 
 use crate::clock::Clock;
 
-/// In a Worker, the count is reset at this interval. The locks of a request that Cloudflare has
-/// cancelled are never dropped (see `invocation.rs`), and would use up the cap permanently.
+/// How often a Worker resets the count of lingering locks. When Cloudflare cancels a request, its
+/// locks are never dropped (see `invocation.rs`). Without a reset, they would count toward
+/// `MAX_LINGERING` forever.
 const WORKER_PERIOD_NANOS: u64 = 600 * 1_000_000_000;
 
-/// Counts one lock until it is dropped.
+/// A guard that adds one to the count of lingering locks, until it is dropped.
 pub(crate) struct Lingering {
     period: u64,
 }
@@ -35,8 +36,9 @@ impl Drop for Lingering {
     fn drop(&mut self) {
         with_count(|Count { period, locks }| {
             if period.load(Relaxed) == self.period {
-                // Saturate, because the count may have been reset since this lock was added: a
-                // request whose clock lags can begin the same period a second time.
+                // Saturate, because the count may have been reset although the period is the same.
+                // A request whose clock lags can switch the count to the previous period, and the
+                // next request switches it back.
                 locks.store(locks.load(Relaxed).saturating_sub(1), Relaxed);
             }
         });

@@ -4,8 +4,9 @@
 //! neither do its work nor release its lock. See "Subrequests" in
 //! <https://developers.cloudflare.com/workers/platform/limits/>.
 //!
-//! Those requests are *metered*. Commands on an open TCP connection are not, and neither are
-//! requests outside of Workers. There, the budget grows with the wait.
+//! Requests that count toward this limit are called *metered*. Commands on an open TCP connection
+//! are not metered, and neither are requests outside of Workers. If requests are not metered, a
+//! longer wait gets a larger budget.
 
 use core::num::NonZeroU32;
 use core::time::Duration;
@@ -13,19 +14,21 @@ use core::time::Duration;
 use redlatch_core::Retry;
 use redlatch_core::settings::{MAX_POLL_DELAY, MAX_REQUESTS, WAIT};
 
-/// How many requests an unmetered budget gains for each second of waiting. At half this rate, some
-/// waiters in a queue of 20 have no requests left to poll the lock before their turn.
+/// How many extra requests a call gets for each second of its wait, if requests are not metered.
+/// Half this rate is too low: with 20 queued waiters, some run out of requests for polling the lock
+/// before their turn comes.
 const REQUESTS_PER_SECOND: u32 = 8;
 /// The wait at which the budget stops growing.
 ///
-/// A waiter spends its whole budget. Without this cap, a standby of `lead`, which waits for hours,
-/// would multiply the bill from a provider that charges for each command.
+/// A waiter spends its whole budget, and a standby in `lead` waits for hours. Without this cap,
+/// such a standby would multiply the bill from a provider that charges for each command.
 const MAX_GROWING_WAIT: Duration = Duration::from_secs(120);
-/// Keeps sums of requests from overflowing.
+/// The cap on the result of [`extra`], so that adding it to other budgets cannot overflow.
 const MAX_EXTRA: u32 = 1 << 30;
 
-/// Returns how many requests a call may make beyond the default budget, or `None` if that budget
-/// applies. `delay` is the application's shortest delay between attempts.
+/// Returns how many requests a call may make in addition to [`MAX_REQUESTS`], or `None` if the call
+/// is limited to that default. `delay` is the shortest delay between attempts, if the application
+/// has set one.
 pub(crate) fn extra(
     wait: Duration,
     nodes: u32,
@@ -45,9 +48,9 @@ pub(crate) fn extra(
 /// Returns retries that are spread evenly over `wait`, and the maximum number of commands,
 /// including cleanup.
 ///
-/// Unless `max_attempts` is set, the attempts use the whole budget, less the `others` requests that
-/// the call needs elsewhere. A waiter with a queue position spends that budget on peeks at the lock
-/// instead of attempts.
+/// `others` is the number of requests that the call needs for other purposes. Unless `max_attempts`
+/// is set, the attempts use all the rest of the budget. A waiter with a queue position spends those
+/// requests on peeks at the lock instead of attempts.
 pub(crate) fn spread(
     wait: Duration,
     nodes: u32,
@@ -55,7 +58,8 @@ pub(crate) fn spread(
     others: u32,
     is_metered: bool,
 ) -> (Retry, u32) {
-    // Set no retry delays for a single attempt: after a split vote, it must be retried immediately.
+    // Don't spread a call that makes a single attempt. After a split vote, even that attempt is
+    // repeated, and the repeat must not be delayed.
     if wait.is_zero() || max_attempts == Some(NonZeroU32::MIN) {
         return (Retry::never(), MAX_REQUESTS.saturating_sub(others));
     }
@@ -66,14 +70,16 @@ pub(crate) fn spread(
     (Retry::spread(wait, attempts), commands(attempts.get(), nodes).max(budget))
 }
 
-/// Returns the command budget for attempts with a custom `delay`. There is no limit if the
-/// application has also set the number of attempts.
+/// Returns the command budget for a call whose `delay` between attempts was set by the application.
+/// `is_counted` means that it has also set the number of attempts, in which case the budget is
+/// unlimited (`u32::MAX`).
 pub(crate) fn for_delay(wait: Duration, nodes: u32, delay: Duration, is_counted: bool) -> u32 {
     let attempts = u32::try_from(millis(wait) / millis(delay).max(1) + 1).unwrap_or(u32::MAX);
     if is_counted { u32::MAX } else { commands(attempts, nodes).max(MAX_REQUESTS) }
 }
 
-/// Returns the command budget for `attempts`. The last attempt may also have to seal a fence.
+/// Returns the command budget for `attempts`: an acquire and a release per node for each attempt,
+/// plus one command per node in case the last attempt has to seal a fence.
 const fn commands(attempts: u32, nodes: u32) -> u32 {
     attempts.saturating_mul(2 * nodes).saturating_add(nodes)
 }
@@ -86,8 +92,10 @@ fn attempts(wait: Duration, nodes: u32, budget: u32) -> NonZeroU32 {
     NonZeroU32::new(affordable.max(useful)).unwrap_or(NonZeroU32::MIN)
 }
 
-/// Returns the default node timeout. The first request to another continent takes four round trips
-/// of 250 ms: to connect, for TLS, to learn that the node lacks the script, and to send its source.
+/// Returns the default node timeout over HTTP: a third of the ttl, between 50 ms and 1.5 s.
+///
+/// It has to cover a first request to another continent, which takes four round trips of 250 ms: to
+/// connect, for TLS, to learn that the node lacks the script, and to send its source.
 pub(crate) fn node_timeout(ttl: Duration) -> Duration {
     Duration::from_millis((millis(ttl) / 3).clamp(50, 1_500))
 }

@@ -100,7 +100,8 @@ fn a_renewal_that_was_due_in_a_nested_executor_is_sent_when_the_work_yields() {
 fn a_closure_that_blocks_past_its_lease_has_lost_the_lock() {
     let world = World::of(3);
     let redlatch = world.client();
-    // To the client, this looks like a panic before the closure has returned its future.
+    // The closure blocks while the lock's timers fire. The client cannot tell this from a closure
+    // that has panicked before it returned its future.
     let call = redlatch.using("report", 10 * SECOND, |_| {
         world.pass(11 * SECOND);
         ready(())

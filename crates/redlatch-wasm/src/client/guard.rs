@@ -290,11 +290,12 @@ impl Guard {
         self.release_or_cancel();
         let Ok(result) = released.await else { return self.lost_after_cleanup().await };
 
-        // If the release took much longer than its timeout, wait for the nodes' replies, because
-        // the request may end when this call returns. This happens in a Worker after a computation:
-        // the clock is frozen while the work computes, and then never passes the next timer
-        // (`IoContext::now` in src/workerd/io/io-context.c++, workerd commit 0033f26). So the
-        // release's timeout fires before any node can reply.
+        // If the release took much longer than its timeout, wait for the nodes' replies: they may
+        // still be pending, and the request may end when this call returns. This happens in a
+        // Worker after a computation. The clock is frozen while the work computes, and afterwards
+        // advances only as far as the next timer (`IoContext::now` in
+        // src/workerd/io/io-context.c++, workerd commit 0033f26). So the release's timeout fires
+        // before any node can reply.
         let now = driver.host.client().now();
         if now.saturating_duration_since(begun) > self.node_timeout() + LATE_TIMER {
             self.view.cleaned_up().await;
@@ -325,8 +326,8 @@ impl Guard {
         }
     }
 
-    /// Runs `work` until it is done, and returns the guard with its output. If the lock is lost,
-    /// drops the work immediately, and fails after the releases.
+    /// Runs `work` until it is done, and returns the guard and the work's output. If the lock is
+    /// lost, drops the work immediately, releases any remaining keys, and fails.
     ///
     /// `work` is a closure rather than a future to keep the call's future small: each async
     /// function that takes a future stores its own copy of it.
@@ -350,7 +351,8 @@ impl Guard {
     async fn poll_while_held<T>(&self, mut work: Pin<&mut impl Future<Output = T>>) -> Option<T> {
         let lost = pin!(self.lost());
 
-        // Check the lease at each poll: the work may wake before the loss is reported.
+        // Check the lease before each poll of the work. The work may be woken after the lease has
+        // ended, but before `lost` completes.
         let work = std::future::poll_fn(|context| {
             if !self.is_valid() {
                 return Poll::Ready(None);
@@ -392,8 +394,8 @@ impl Guard {
         client.finish(self.release()).await
     }
 
-    /// Continues with a new configuration, such as a longer ttl for the next extension. Returns the
-    /// new guard, and the lock's token.
+    /// Moves the lease to a new session that uses `config`, for example to get a longer ttl from
+    /// the next extension. Returns the new guard, and the lock's token.
     pub(super) fn with_config(self, config: Config) -> Result<(Self, Token), Error> {
         let driver = &self.view.driver;
         let client = driver.host.client();

@@ -33,7 +33,8 @@ impl Guard {
         let ttl = self.driver().session().config().ttl();
         let lease = self.take_lease()?;
 
-        // Read the wall clock first, so that a pause between the readings shortens the lease.
+        // Read the wall clock before `client.now()`. If the process pauses between the two
+        // readings, the exported lease then ends too early rather than too late.
         let client = self.driver().host.client();
         let wall = client.runtime.wall();
         Ok(LeaseText::of(names, ttl, &lease, client.now(), wall).to_string())

@@ -41,7 +41,8 @@ impl Inner {
         })
     }
 
-    /// Keeps the list registered for a lock with this ttl, in the background.
+    /// Renews the registration of the node list in the background, if it would not outlast a lock
+    /// with this `ttl`.
     pub(super) fn renew_list(self: &Rc<Self>, ttl: Duration) {
         let Some(schedule) = &self.schedule else { return };
         if let Some(keep) = schedule.borrow_mut().poll(self.now(), ttl) {
@@ -72,7 +73,8 @@ impl Inner {
         Ok(Comparison::new(self.quorum, self.nodes.iter().map(|it| it.address.as_bytes()), client))
     }
 
-    /// Returns each node's reply. A missing reply is empty.
+    /// Sends the `comparison` to all nodes, and returns their replies in node order. The entry is
+    /// empty for a node that did not reply.
     async fn query_lists(
         &self,
         comparison: &Comparison,
@@ -101,7 +103,8 @@ impl Inner {
 
 async fn query(node: &Peer, args: Vec<Vec<u8>>, within: Duration) -> Vec<u8> {
     let reply = match node.send(args, within).await {
-        // A Redis user without access to this script or its key may still run `INFO server`.
+        // Fall back on `INFO server`, which also identifies the server. The Redis user may be
+        // allowed to run it even without access to the script or its key.
         Err(error) if error.is_denied() => {
             node.send(["INFO", "server"].map(Vec::from).into(), within).await
         }

@@ -19,8 +19,9 @@ pub(super) struct Peer {
     script_call: Cell<ScriptCall>,
     /// When to probe again for the current scripts, if the node lacks them.
     recheck_at: Cell<Option<Instant>>,
-    /// Whether the node seems to be down: a command has lost its connection, so has its replay, and
-    /// the node has not replied since. Commands are not replayed while this is set.
+    /// Whether the node seems to be down. Set when both a command and its replay lose their
+    /// connection, and cleared by the node's next reply. Commands are not replayed while this is
+    /// set.
     ///
     /// The error alone cannot show that a node is down: workerd 1.20260426 says "Network connection
     /// lost" for both refused and broken connections (`jsg/util.c++`). Replaying every command
@@ -55,7 +56,8 @@ impl Peer {
         }
 
         self.recheck_at.set(Some(now.saturating_add(SCRIPT_RECHECK)));
-        // Skip the first probe: the caller has just seen that the scripts are missing.
+        // Don't probe the first time (`due` is `None`): a command has just shown that the current
+        // scripts are missing.
         if due.is_some()
             && let Err(error) = self
                 .node
@@ -66,7 +68,8 @@ impl Peer {
         }
     }
 
-    /// Sends a command. Runs the `EVALSHA` of a script in whatever way the node allows.
+    /// Sends a command. If it is an `EVALSHA` that the node refuses, tries the other ways to call
+    /// the script, such as `EVAL`.
     pub(super) async fn send(
         &self,
         command: Vec<Vec<u8>>,
@@ -100,7 +103,8 @@ impl Peer {
         reply
     }
 
-    /// Replays a command and corrects its reply, because a replayed command is not idempotent.
+    /// Sends a command again after its connection broke. The first send may have run, and commands
+    /// are not idempotent, so this corrects replies that the first send may have caused.
     async fn replay(
         &self,
         purpose: Purpose,

@@ -20,7 +20,8 @@ pub(super) struct Window {
     /// that a call has not picked up.
     offers: RefCell<Vec<Offer>>,
     is_sweeping: Cell<bool>,
-    /// The replies to the latest attempt that failed in an outage.
+    /// The nodes' votes on the latest attempt that failed in an outage. Queued calls report them if
+    /// they time out during the outage.
     outage_votes: RefCell<Option<Votes>>,
 }
 
@@ -32,11 +33,12 @@ pub(super) struct Slot {
     pub(super) outage: Duration,
 }
 
-/// A slot, or an error. If an outage ended the wait, the error has the replies to the latest
-/// attempt.
+/// The result of waiting for a slot. If the wait failed during an outage, the error has the nodes'
+/// votes on the latest failed attempt. Otherwise the error is `None`.
 pub(super) type Admission = Result<Slot, Option<Votes>>;
 
-/// Holds the slot of a queued call until its future is polled.
+/// A slot that has been offered to a queued call. It stays here until the call's future is polled
+/// and takes it.
 type Offer = Rc<Cell<Option<load::Slot>>>;
 
 struct Waiter {
@@ -66,7 +68,8 @@ impl Window {
         }
     }
 
-    /// Takes a slot. Waits for one until the `deadline`, or until an outage has used up the `wait`.
+    /// Takes a slot, waiting for one if necessary. Fails at `deadline`, or once the call has been
+    /// queued for `wait` during an outage.
     pub(super) async fn enter(
         self: Rc<Self>,
         lane: Lane,
@@ -133,9 +136,9 @@ impl Window {
         while self.is_sweeping.get() {
             self.runtime.sleep(SWEEP_INTERVAL).await;
 
-            // Take back the slots that were offered but not picked up. Some futures are not being
-            // polled, such as those in a buffered stream whose consumer waits for another lock, and
-            // they must not keep their slots.
+            // Take back the slots that were offered but not picked up. A queued future may not be
+            // polled for a long time, and must not hold a slot meanwhile. For example, it may be in
+            // a buffered stream whose consumer is waiting for another lock.
             for offer in mem::take(&mut *self.offers.borrow_mut()) {
                 self.withdraw(&offer);
             }
@@ -180,8 +183,8 @@ impl Window {
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
         let was_queued = self.window.slots.borrow_mut().remove(self.ticket).is_some();
-        // Count only a first attempt as abandoned by its caller. A retry is also dropped from the
-        // queue when its lock's timer is replaced.
+        // Report the call as cancelled only if this is its first attempt. A retry can leave the
+        // queue without being cancelled: it is also dropped when its lock's timer is replaced.
         if was_queued && self.lane == Lane::First {
             self.window.on_abandoned();
         }

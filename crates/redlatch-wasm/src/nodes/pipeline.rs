@@ -24,7 +24,7 @@ use crate::invocation::{end_of_tick, has_isolated_requests, steady};
 
 /// The result of each command of a request.
 pub(super) type Results = Vec<Result<Value, NodeError>>;
-/// Sends commands in one request with this timeout.
+/// A function that sends the given commands in one HTTP request, with the given timeout.
 type Post = Box<dyn Fn(Vec<Array>, Duration) -> LocalBoxFuture<'static, Results>>;
 
 pub(super) struct Pipeline {
@@ -34,8 +34,8 @@ pub(super) struct Pipeline {
     /// How many requests may be in flight while at least `MAX_PIPELINE` commands are waiting.
     max_full: Cell<usize>,
     is_scheduled: Cell<bool>,
-    /// Whether to ignore the limit on in-flight requests in this event loop tick, because a new
-    /// command's timeout is too short to wait for an earlier request.
+    /// Whether the next flush ignores the limit on in-flight requests. Set when a new command's
+    /// timeout is too short to wait for an earlier request to finish.
     is_urgent: Cell<bool>,
     /// The node's latest round-trip time, from any invocation.
     trip: Rc<Cell<Option<Duration>>>,

@@ -4,10 +4,11 @@
 //! hibernating, and Cloudflare charges for that time. See "Lifecycle of a Durable Object" in
 //! Cloudflare's documentation.
 //!
-//! The garbage collector drops the guard of an evicted Durable Object outside of any request. There
-//! workerd 1.20260426 throws "Disallowed operation called within global scope" for timers and I/O
-//! (`IoContext::current` in `io/io-context.c++`), and an exception that passes through Rust aborts
-//! the instance. So each such import that a `Drop` can reach needs `catch`.
+//! When a Durable Object is evicted, the garbage collector drops its guard outside of any request.
+//! Outside a request, timers and I/O throw "Disallowed operation called within global scope" in
+//! workerd 1.20260426 (`IoContext::current` in `io/io-context.c++`). An exception that passes
+//! through Rust aborts the instance. So if a `Drop` can reach an imported timer or I/O function,
+//! that import needs `catch`.
 
 use std::cell::Cell;
 use std::panic::AssertUnwindSafe;
@@ -47,7 +48,8 @@ pub(crate) async fn within<T>(timeout: Duration, future: impl Future<Output = T>
     }
 }
 
-/// Calls `wake` after `delay`. Outside of a request, it never does.
+/// Calls `wake` after `delay`. Outside of a Worker's request, no timer can be set, and `wake` is
+/// never called.
 pub(super) fn start_timer(wake: &Function, delay: Duration) -> JsValue {
     // Round up to whole milliseconds. workerd drops the fraction of a delay, and a deployed
     // Worker's clock advances by exactly the whole milliseconds. Without rounding up, a lock whose

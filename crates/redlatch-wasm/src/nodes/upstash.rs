@@ -66,7 +66,8 @@ impl Upstash {
     pub fn new(url: impl AsRef<str>, token: impl AsRef<str>) -> Self {
         let mut proxy = Proxy::new(url.as_ref(), "application/json");
         proxy.authorization = Some(format!("Bearer {}", token.as_ref()));
-        // Hide each word: an error may quote the header without its trailing line break.
+        // Redact the token without its whitespace, word by word. If the token ends in a line break,
+        // an error may quote it without that line break, and an exact search would miss it.
         proxy.secrets = token.as_ref().split_whitespace().map(String::from).collect();
 
         let locks_keys_only = proxy.host().ends_with(".upstash.io");
@@ -198,8 +199,8 @@ impl Upstash {
             Ok(_) => Err(NodeError::new("the answer to a pipeline has another length")),
             // The body is not an array, so report the error in it, if any. If a database is
             // "temporarily rate-limited", Upstash may refuse a whole pipeline with a single error
-            // and the status 200 (the status is unconfirmed). A call that did not get this error
-            // would not show the reason, and would keep waiting. For the phrase, see the core's
+            // and the status 200 (the status is unconfirmed). Each command must get that error, or
+            // its call would keep waiting and never show the reason. For the phrase, see the core's
             // `wire/diagnosis.rs`.
             Err(json) => self.result(&json).and(Err(NodeError::new("unexpected answer"))),
         }
@@ -259,8 +260,8 @@ impl Node for Upstash {
     }
 }
 
-/// Prepends [`LOCK_KEYS_ONLY`] to the source for `EVAL`, or substitutes the prefixed source's SHA
-/// for `EVALSHA`.
+/// Rewrites a script call so that the script begins with [`LOCK_KEYS_ONLY`]. For `EVAL`, prepends
+/// that line to the source. For `EVALSHA`, replaces the SHA with the SHA of the modified source.
 fn lock_keys_only(command: &mut [Vec<u8>]) {
     let [name, script, ..] = command else { return };
     if name == b"EVAL" {

@@ -76,8 +76,9 @@ impl Node for Webdis {
             crate::engine::check().map_err(|why| NodeError::new(why).denied())?;
             let name = command.first().map(|name| String::from_utf8_lossy(name).into_owned());
             let body: Vec<_> = command.iter().map(|arg| escape(arg)).collect();
-            // Give the JSONP callback a random name. With a counter, a cached response to another
-            // client could have the same name.
+            // Give the JSONP callback a random name, which `unwrap` uses to match the response to
+            // this request. With a counter, a cached response to another client could have the same
+            // name.
             let callback = format!("r{:x}", Math::random().to_bits());
             let path = format!("/?callback={callback}");
             let page = proxy.post(&path, &body.join("/"), timeout).await?;

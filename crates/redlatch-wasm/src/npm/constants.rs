@@ -1,14 +1,16 @@
 //! Numbers that the module shares with TypeScript. `redlatch-glue` includes this file.
 
-/// Ends each string of a list. UTF-8 never has this byte.
+/// The terminator after each string in an encoded list. This byte never occurs in UTF-8.
 pub(super) const END_OF_TEXT: u8 = 255;
 
-/// A majority of the nodes has no key.
+/// A result of `Core::agree`: a majority of the nodes has no key.
 pub(super) const FREE: i32 = -1;
-/// No majority agrees on the state of a lock.
+/// A result of `Core::agree`: no majority agrees on the state of the lock.
 pub(super) const UNDECIDED: i32 = -2;
 
-/// No other way to call the script would avoid the node's error.
+/// A result of `Core::script_after`: the call has failed, and calling the script in another way
+/// would not help.
 pub(super) const SCRIPT_FAILED: i32 = -1;
-/// The node lacks the script, and the Redis user may not send its source.
+/// A result of `Core::script_after`: the node lacks the script, and the Redis user may not send its
+/// source.
 pub(super) const SCRIPT_MISSING: i32 = -2;

@@ -32,20 +32,21 @@ extern "C" {
     /// Passes one node's response for the next event. Calls are made in node order.
     #[wasm_bindgen(method)]
     pub fn response(this: &Loop, vote: u32, remaining: f64, failure: &JsValue);
-    /// Passes the lease that the next event grants.
+    /// Passes the fence and the token for the `Granted` event that follows. `fence` is 0 if the
+    /// lock has none.
     #[wasm_bindgen(method)]
     pub fn lease(this: &Loop, fence: f64, token: &[u8]);
     #[wasm_bindgen(method)]
     pub fn event(this: &Loop, event: u32, time: f64);
-    /// Reports that a client with `nodes` nodes holds this lock on the nodes in the bit mask
-    /// `common`.
+    /// Reports a holder of this lock that has a different node list. `nodes` is the length of its
+    /// list, and `common` is a bit mask of our nodes on which it holds the lock.
     #[wasm_bindgen(method, js_name = otherList)]
     pub fn other_list(this: &Loop, nodes: usize, common: u32);
     #[wasm_bindgen(method, js_name = wakeAfter)]
     pub fn wake_after(this: &Loop, ms: f64);
     #[wasm_bindgen(method, js_name = afterInput)]
     pub fn after_input(this: &Loop, is_quiet: bool, is_over: bool, slot_use: u32);
-    /// Reports a reply that has missed this node timeout.
+    /// Reports that a reply took at least `node_timeout` to arrive.
     #[wasm_bindgen(method, js_name = lateReply)]
     pub fn late_reply(this: &Loop, node_timeout: f64);
 }

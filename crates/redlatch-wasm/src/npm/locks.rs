@@ -34,14 +34,14 @@ impl Core {
         }
     }
 
-    /// Starts to acquire the lock, with 16 random bytes that are never used again. Returns a
+    /// Starts to acquire the lock. `nonce` must be 16 random bytes that are never reused. Returns a
     /// [`Problem`].
     pub fn acquire(&self, lock: usize, nonce: &[u8], has_fence: bool) -> u32 {
         Invalid::number(acquire(&self.0, lock, nonce, has_fence))
     }
 
-    /// Records how long the call waited before its acquire. Returns `false` if the lock has no
-    /// queue.
+    /// Records how long the call has already waited before its acquire. Returns `true` if this lock
+    /// can use the queue on the nodes.
     pub fn queue(&self, lock: usize, waited: f64) -> bool {
         let Some(driver) = self.0.lock(lock) else { return false };
         driver.session().set_waited(duration(waited));
@@ -62,7 +62,8 @@ impl Core {
 
         let now = self.0.now();
         let mut session = driver.session();
-        // JavaScript tracks the phase, so wrong-phase errors are ignored.
+        // Ignore errors about the wrong phase, such as a release of a lock that is not held:
+        // JavaScript tracks the phase itself.
         match NodeId::new(number as usize) {
             Some(node) if is(Input::Notify) => session.handle_notification(now, node),
             _ if is(Input::Listen) => session.handle_listening(now, self.0.nodes(number)),
@@ -155,12 +156,13 @@ impl Core {
         }
     }
 
-    /// As [`wire::is_passing`].
+    /// Returns `true` if a node's error is transient: see [`wire::is_passing`].
     pub fn is_passing(&self, error: &[u8]) -> bool {
         wire::is_passing(error)
     }
 
-    /// As [`Session::handle_absence`].
+    /// Records that a command failed because its node is unavailable: see
+    /// [`Session::handle_absence`].
     pub fn handle_absence(&self, lock: usize, id: u32, failure: JsValue, may_have_run: bool) {
         if let Some((driver, command)) = self.0.take(lock, id) {
             let now = self.0.now();

@@ -20,8 +20,8 @@ mod window;
 #[cfg(target_arch = "wasm32")]
 static ALLOCATOR: talc::wasm::WasmDynamicTalc = talc::wasm::new_wasm_dynamic_allocator();
 
-/// A panic is a bug, and ends as `RuntimeError: unreachable`. Panic messages would double the
-/// module's size.
+/// Traps on a panic, which is always a bug. JavaScript sees `RuntimeError: unreachable`. The
+/// panic's message is left out, because including messages would double the module's size.
 #[cfg(target_arch = "wasm32")]
 #[panic_handler]
 fn panic(_: &core::panic::PanicInfo<'_>) -> ! {

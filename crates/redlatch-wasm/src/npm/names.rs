@@ -1,4 +1,4 @@
-//! Enums that the module shares with TypeScript, for which wasm-bindgen declares them.
+//! Enums that the module shares with TypeScript. wasm-bindgen generates their declarations.
 
 use redlatch_core::{Op as Command, Response, Waiting};
 use wasm_bindgen::prelude::*;
@@ -9,17 +9,18 @@ use wasm_bindgen::prelude::*;
 pub enum Input {
     /// The lock's timer has fired.
     Wake,
-    /// The subscriptions have changed. The number is a bit mask of the subscribed nodes.
+    /// The subscriptions have changed. The input's `number` is a bit mask of the subscribed nodes.
     Listen,
-    /// The node with this number has reserved the key for the lock.
+    /// A node has reserved the key for this waiter. The input's `number` is the node's index.
     Notify,
-    /// The lock may send this many commands in total.
+    /// Sets the lock's total command budget to the input's `number`.
     Budget,
     /// The application releases the lock, or cancels its acquire.
     Release,
     /// A majority of the nodes no longer has the lock.
     Lose,
-    /// The lock's keys are left to expire, or to the lock that adopts the lease.
+    /// Stops managing the lock without releasing it. Its keys expire, unless another lock adopts
+    /// the lease.
     Detach,
     /// The lock's request ended long ago. The lock is dropped without a command or a callback.
     Forget,
@@ -102,7 +103,8 @@ pub enum EventKind {
     Contended,
     /// An attempt failed for another reason. A retry follows.
     Retrying,
-    /// The lock was not acquired because another client has it, perhaps for the event's duration.
+    /// The acquire failed because another client has the lock. The event's duration, if any, says
+    /// when to retry.
     FailedContended,
     /// Like `FailedContended`, but the key's value is not a token.
     FailedForeign,
@@ -110,9 +112,10 @@ pub enum EventKind {
     FailedRecord,
     /// Too few nodes replied.
     FailedNoQuorum,
-    /// The ttl was used up.
+    /// The attempt took so long that too little of the ttl was left.
     FailedTooLate,
-    /// Too many nodes are quarantined. The first votes again after the event's duration.
+    /// Too many nodes are quarantined. The event's duration is the time until the first of them
+    /// votes again.
     FailedQuarantined,
     /// The wait ended in the middle of an attempt.
     FailedDeadline,
@@ -134,8 +137,8 @@ pub enum EventKind {
     Unconfirmed,
 }
 
-/// The next step of `once`, as [`Step`](redlatch_core::recipes::once::Step), or of a search for a
-/// permit. A search is blocked if all permits are taken.
+/// The next step of `once` (see [`Step`](redlatch_core::recipes::once::Step)), or of a search for a
+/// permit. For a search, `Blocked` means that all permits are taken.
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepKind {

@@ -18,10 +18,11 @@ use crate::driver::{Query, Target};
 
 #[wasm_bindgen]
 impl Core {
-    /// Stores the node list. The first lock waits for all nodes unless `is_in_a_hurry` is set.
+    /// Stores the node list. The client's first acquire waits briefly for all nodes, instead of
+    /// just a majority, unless `is_in_a_hurry` is set.
     ///
-    /// Takes the first four random bytes of the client's id, and returns them after
-    /// [`NodeList::mark`].
+    /// `id` is the first four bytes of the client's random id. Returns the bytes to use instead:
+    /// [`NodeList::mark`] overwrites them with the list's digest, if it has one.
     pub fn set_node_list(&self, addresses: &[u8], is_in_a_hurry: bool, id: u32) -> u32 {
         let mut list = NodeList::new(self.0.quorum, texts(addresses).iter().map(|it| &**it));
         if is_in_a_hurry {
@@ -38,10 +39,11 @@ impl Core {
         self.0.list.borrow().needs_server_check()
     }
 
-    /// Returns a bit mask of two nodes that are the same server, or 0. The `answers` are the
-    /// replies to a [`Comparison`] or to `INFO server`.
+    /// Checks whether two nodes are the same server, and stores the result in the node list.
+    /// Returns a bit mask of those two nodes, or 0 if no duplicate was found.
     ///
-    /// A result of 0 is remembered only if `are_conclusive` is set.
+    /// `answers` has each node's reply to a [`Comparison`] or to `INFO server`. A duplicate is
+    /// always stored, but "no duplicate" is stored only if `are_conclusive` is set.
     pub fn same_server(&self, answers: &[u8], are_conclusive: bool) -> u32 {
         let same = lists::same_server(&texts(answers));
         if are_conclusive || same.is_some() {
@@ -85,7 +87,8 @@ impl Core {
         }
     }
 
-    /// As [`ScriptCall::after`]. A failure is [`SCRIPT_FAILED`] or [`SCRIPT_MISSING`].
+    /// Returns the next way to call a script after `error`: see [`ScriptCall::after`]. If no way is
+    /// left, returns [`SCRIPT_FAILED`] or [`SCRIPT_MISSING`].
     pub fn script_after(&self, call: u16, sha1: &[u8], error: &[u8]) -> i32 {
         match ScriptCall::from_bits(call).after(sha1, error) {
             Ok(call) => call.to_bits().into(),
@@ -99,7 +102,8 @@ impl Core {
         ScriptCall::from_bits(call).after_probe(error).to_bits()
     }
 
-    /// As [`ScriptCall::is_released`].
+    /// Returns `true` if `call` uses the script of an earlier release: see
+    /// [`ScriptCall::is_released`].
     pub fn script_is_released(&self, call: u16) -> bool {
         ScriptCall::from_bits(call).is_released()
     }
@@ -109,19 +113,23 @@ impl Core {
         ScriptCall::from_bits(call).remembered().to_bits()
     }
 
-    /// As [`Schedule::poll`]; negative if nothing is due. Uses the cached clock reading, which the
-    /// preceding lock event has just updated.
+    /// If the node list is due to be registered, returns how long it should stay registered, and
+    /// otherwise -1: see [`Schedule::poll`].
+    ///
+    /// Uses the cached clock reading, which the preceding lock event has just updated.
     pub fn poll_lists(&self, ttl: f64) -> f64 {
         or_negative(self.0.schedule.borrow_mut().poll(self.0.clock.latest(), duration(ttl)))
     }
 
-    /// Makes the next lock register the node list.
+    /// Records that the node list was not registered, so that the next lock tries again.
     pub fn postpone_lists(&self) {
         self.0.schedule.borrow_mut().finish(false);
     }
 
-    /// Passes JavaScript the parts of a node's command for a round of a [`Comparison`]. The first
-    /// round has no `answers`; the second has the replies from the first round.
+    /// Passes JavaScript the arguments of a [`Comparison`]'s command for one node.
+    ///
+    /// A comparison has two rounds. In the first, `answers` is empty. In the second, it holds the
+    /// replies from the first round.
     #[expect(clippy::too_many_arguments, reason = "a struct would be a class in every bundle")]
     pub fn compare(
         &self,
@@ -154,9 +162,13 @@ impl Core {
         });
     }
 
-    /// Returns the index of a node whose key has the majority's token and remaining time, or else
-    /// [`FREE`] or [`UNDECIDED`]. `sightings` has two numbers per node: an id for its token (0
-    /// without a key, negative without a reply), and the key's remaining time.
+    /// Decides who holds a lock. If a majority agrees on a token, returns the index of a node whose
+    /// key has that token and the majority's remaining time. Otherwise returns [`FREE`] or
+    /// [`UNDECIDED`].
+    ///
+    /// `sightings` has two numbers per node. The first identifies the token in the node's key: it
+    /// is 0 if there is no key, and negative if the node did not reply. The second is the key's
+    /// remaining time.
     pub fn agree(&self, sightings: &[f64]) -> i32 {
         let mut keys = [None; MAX_NODES];
         for (key, [holder, left]) in keys.iter_mut().zip(sightings.as_chunks().0) {
@@ -175,8 +187,8 @@ impl Core {
     }
 }
 
-/// Returns advice for the drop-in replacement of node-redlock, where the usual advice names one of
-/// our options. The drop-in has only the settings of node-redlock.
+/// Returns alternative advice for users of the drop-in replacement of node-redlock, or `None` if
+/// the usual advice fits. Some of the usual advice names Redlatch options, which the drop-in lacks.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most advice concerns only the server")]
 const fn advice_without_options(diagnosis: Diagnosis) -> Option<&'static str> {
     match diagnosis {

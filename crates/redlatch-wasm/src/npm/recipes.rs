@@ -1,7 +1,7 @@
 //! The decisions of the recipes, for TypeScript.
 //!
-//! A key is passed as its value and its remaining ttl: negative if there is no key, and infinite if
-//! it never expires.
+//! A key is passed as two arguments: its `value`, and its remaining ttl, `left`. `left` is negative
+//! if there is no key, and infinite if the key never expires.
 
 use core::time::Duration;
 
@@ -33,12 +33,14 @@ impl Core {
         sighting(value, left).content().may_revoke(is_foreign)
     }
 
-    /// As [`Candidacy::handle_failure`], after this many `denials`; negative if `lead` ends.
+    /// Returns how long a candidate pauses after `failure`, or -1 if `lead` must fail. `denials` is
+    /// the state of the candidacy: see [`Candidacy::handle_failure`].
     pub fn lead_pause(&self, denials: u32, failure: u32) -> f64 {
         or_negative(Candidacy { denials }.handle_failure(failure_of(failure)))
     }
 
-    /// As [`once::lock_ttl`], with 0 for an unset time. Writes any error message to `output`.
+    /// Returns the ttl of a job's lock: see [`once::lock_ttl`]. Pass 0 for an option that is not
+    /// set. On error, writes the message to `output` and returns -1.
     pub fn job_ttl(
         &self,
         output: &Output,
@@ -51,7 +53,9 @@ impl Core {
         or_negative(ttl.map_err(|reason| write(output, &[reason.as_bytes()])).ok())
     }
 
-    /// As [`Marking::next`]. Outputs a `MarkEnd`, or else -1 and the delay and ttl of a round.
+    /// Outputs the next step of marking a job as done: see [`Marking::next`]. The step's kind is a
+    /// `MarkEnd` if marking has ended. Otherwise it is -1, followed by the next round's delay and
+    /// ttl.
     ///
     /// JavaScript keeps the state, so that a cancelled request leaks no wasm memory.
     #[expect(clippy::too_many_arguments, reason = "they are the fields of the state")]
@@ -86,15 +90,16 @@ impl Core {
         Marking { stored, rejected, ..new }.may_fill(is_round_over)
     }
 
-    /// Returns how many requests a recipe may make beyond the default budget, or -1 if that budget
-    /// applies. A negative `delay` stands for none.
+    /// Returns how many requests a recipe may make in addition to the default budget, or -1 if it
+    /// is limited to that default. `delay` is negative if the application has set no retry delay.
     pub fn extra_requests(&self, wait: f64, delay: f64, is_metered: bool) -> i32 {
         let nodes = self.0.quorum.nodes().len() as u32;
         let delay = (delay >= 0.0).then(|| duration(delay));
         requests::extra(duration(wait), nodes, delay, is_metered).map_or(-1, |it| it as i32)
     }
 
-    /// Starts this object's only [`Search`]. `extra` is from [`Self::extra_requests`].
+    /// Starts a [`Search`] for a permit, replacing any earlier search of this `Core`. `extra` is
+    /// from [`Self::extra_requests`].
     pub fn search(&self, link: u32, permits: usize, wait: f64, seed: u32, extra: i32) {
         let search = Search::new(self.0.quorum, link_of(link), permits, duration(wait), seed);
         self.0.search.replace(Some(search.with_extra_requests(extra.try_into().ok())));
@@ -142,8 +147,10 @@ impl Core {
         steps.step(kind as i32, millis(after), target.into(), one, other);
     }
 
-    /// Starts this object's only [`Contest`], for a call that has taken `elapsed` so far. A
-    /// negative `wait` stands for none. `extra` is from [`Self::extra_requests`].
+    /// Starts a [`Contest`] for a call of `once`, replacing any earlier contest of this `Core`.
+    ///
+    /// `elapsed` is how long the call has taken so far. `wait` is negative if that option is not
+    /// set. `extra` is from [`Self::extra_requests`].
     pub fn contest(&self, keep: f64, wait: f64, elapsed: f64, is_http: bool, extra: i32) {
         let Client { quorum, contest, .. } = &*self.0;
         let wait = (wait >= 0.0).then(|| duration(wait));

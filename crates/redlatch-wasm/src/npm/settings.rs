@@ -24,7 +24,7 @@ pub enum Setting {
     DriftPpm,
     /// How long a node may take to reply.
     NodeTimeout,
-    /// A lock is granted only if it is then valid for longer than this.
+    /// A lock is granted only if its remaining validity exceeds this.
     MinValidity,
     /// How long to keep retrying; 0 means one attempt.
     Wait,
@@ -36,8 +36,8 @@ pub enum Setting {
     MaxDelay,
     /// The maximum hold time of an automatically renewed lock. If unset, the lock is not renewed.
     MaxHold,
-    /// Set only if each command is an HTTP request. The value is the number of requests that the
-    /// call makes besides the lock's own.
+    /// Set only if each command is an HTTP request. Despite the name, the value is a count: how
+    /// many requests the call needs for purposes other than this lock.
     IsHttp,
     /// 1 for the plain dialect.
     IsPlain,

@@ -14,8 +14,8 @@ use super::names::Shape;
 
 const NANOS_PER_MILLI: f64 = 1e6;
 
-/// Converts to a duration, rounded to the nearest microsecond. Saturates, and `NaN` is 0. Not
-/// inlining it keeps the module small.
+/// Converts milliseconds to a duration, rounded to the nearest microsecond. Values out of range
+/// saturate, and `NaN` becomes 0. The function is not inlined, to keep the module small.
 #[inline(never)]
 pub(super) fn duration(millis: f64) -> Duration {
     // Round to microseconds: a float represents a Unix time exactly in microseconds, but not in

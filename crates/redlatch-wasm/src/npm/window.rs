@@ -1,5 +1,5 @@
-//! The [`Policy`] of each `Window` in `quorum/window.ts`. JavaScript refers to a policy by its
-//! number. The methods that can change the number of slots return the new limit.
+//! The admission [`Policy`] of each `Window` in `quorum/window.ts`. JavaScript refers to a policy
+//! by its number. `open_window` and `window_input` return the window's new number of slots.
 
 use redlatch_core::Instant;
 use redlatch_core::load::{self, Lane, Link, Next, Policy, Sample};

@@ -80,7 +80,8 @@ fn only_the_clock_of_a_worker_goes_back() {
     }
 }
 
-/// The last row also covers a computation of five minutes, which looks the same to the client.
+/// The last row also covers a computation of five minutes: to the client, that looks the same as a
+/// majority that hangs for five minutes.
 #[test]
 fn only_in_a_worker_a_check_asks_a_hung_majority_until_its_lease_or_five_minutes_end() {
     let rows = [(false, 60, 1, true), (true, 60, 59, false), (true, 3_600, 301, true)];

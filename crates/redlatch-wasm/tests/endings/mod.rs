@@ -10,7 +10,7 @@ use redlatch_wasm::{LeaseView, Options, Runtime as _};
 use crate::world::{Fault, World};
 
 const TTL: Duration = Duration::from_secs(30);
-/// The faults to apply to the last of three nodes, one in each case.
+/// Each test case applies one of these faults to the last of three nodes.
 const FAULTS: [Fault; 3] = [Fault::None, Fault::Slow(ms(60)), Fault::Silent];
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -41,7 +41,8 @@ pub(crate) enum Fault {
 #[derive(Clone, Default)]
 pub(crate) struct World {
     now: Rc<Cell<Duration>>,
-    /// The duration of a computation, which the clock shows only at the next event.
+    /// The time that a simulated computation has taken. The clock does not show it until the next
+    /// event.
     lag: Rc<Cell<Duration>>,
     timers: Rc<RefCell<BTreeMap<(Duration, u64), Waker>>>,
     tasks: Rc<RefCell<BTreeMap<u64, Task>>>,
@@ -276,8 +277,8 @@ impl Runtime for World {
     }
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
-        // Set bit 62, so that the token never begins with eight zeros. Nodes report such a token as
-        // they report a string that is not a token.
+        // Set bit 62, so that the token never begins with eight zeros. In a node's reply, such a
+        // token would look like a value that is not a token.
         bytes[..8].copy_from_slice(&((seed::first_seed() + self.number()) | 1 << 62).to_be_bytes());
         let end = bytes.len() - 8;
         bytes[end..].copy_from_slice(&(seed::first_seed() + self.number()).to_be_bytes());

@@ -25,8 +25,8 @@ const MIN_SLEEP: Duration = Duration::from_millis(1);
 pub(super) struct Executor {
     time: Rc<Time>,
     tasks: RefCell<FuturesUnordered<Task>>,
-    /// Newly spawned tasks. They are kept apart from `tasks`, which is borrowed while a running
-    /// task spawns another.
+    /// Newly spawned tasks. A running task cannot add to `tasks` directly, because `tasks` is
+    /// borrowed while it is being polled.
     spawned: RefCell<Vec<Task>>,
     is_running: Cell<bool>,
     woken: Arc<Flag>,
@@ -44,7 +44,8 @@ impl Executor {
 
         loop {
             let progress = test.as_mut().poll(context);
-            // Run the tasks after the last poll too, because it may have dropped a guard.
+            // Run the background tasks even if the test has just finished: it may have dropped a
+            // guard, whose release still has to run.
             self.run_tasks(context);
             if let Poll::Ready(output) = progress {
                 self.is_running.set(was_running);

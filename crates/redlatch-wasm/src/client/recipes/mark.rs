@@ -48,15 +48,16 @@ pub(super) async fn mark_done(
         mark.begin(&mut marking, pending).await;
         let end = mark.run(&mut marking, pending, true).await;
 
-        // Without `wait_until`, wait a little for slower nodes, because nothing keeps the request
-        // alive once the caller returns.
+        // Wait a little for the slower nodes if the client has no `wait_until`. The request may end
+        // as soon as the caller returns, which would cancel their pending marks.
         if mark.client.wait_until.is_none() && !pending.is_empty() {
             let rest = pin!(mark.collect(&mut marking, pending, true));
             select(rest, mark.client.runtime.sleep(once::PAUSE)).await;
         }
         let _gone = caller.send(end);
 
-        // Log a loss only if no caller waits to get it as an error.
+        // Warn about a lost lock only if marking runs in the background. In the foreground, the
+        // caller gets the loss as an error.
         let is_unreported_loss = end == MarkEnd::Lost && mark.client.releases_in_background;
         if end == MarkEnd::Unconfirmed || is_unreported_loss {
             mark.warn();
@@ -82,15 +83,15 @@ struct Mark {
     errors: RefCell<Vec<Option<String>>>,
 }
 
-/// In-flight commands. Each yields its node and whether the node stored the mark, or `None` on
-/// error.
+/// In-flight commands. Each yields `Some((node, is_stored))`, or `None` if the command failed.
 type Pending = FuturesUnordered<LocalBoxFuture<'static, Option<(NodeId, bool)>>>;
 
 impl Mark {
     /// Sends the first round of marks, and collects the replies.
     ///
     /// If a Worker's clock was frozen during the job, the round's commands time out immediately
-    /// (see `clock.rs`). Such a round is not counted, or the job would stay unmarked.
+    /// (see `clock.rs`). In that case, this resets the round count and the start time. Without the
+    /// reset, marking would end before any node could reply, and the job would stay unmarked.
     async fn begin(self: &Rc<Self>, marking: &mut Marking, pending: &mut Pending) {
         let Ok(round) = marking.next(Duration::ZERO, true) else { return };
         self.send(pending, round, false);
@@ -122,8 +123,9 @@ impl Mark {
         }
     }
 
-    /// Collects replies and fills in missing marks until no command is in flight. Unless
-    /// `wants_all` is set, also stops once the outcome is decided.
+    /// Collects replies until no command is in flight. Meanwhile, sends the mark to nodes that lack
+    /// the key (*fills*: see [`Self::store`]). Unless `wants_all` is set, returns as soon as the
+    /// outcome is decided.
     async fn collect(
         self: &Rc<Self>,
         marking: &mut Marking,

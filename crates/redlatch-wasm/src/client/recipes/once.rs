@@ -136,7 +136,8 @@ impl Redlatch {
         Ok(contest.is_done() == Some(true))
     }
 
-    /// Takes the lock of a run, unless another client has won it. The winner gets the guard.
+    /// Competes with other clients for the lock `name`, which stands for one run of a job. Returns
+    /// `Outcome::Ran` with the guard if this client wins, although the job has yet to run.
     async fn compete(&self, name: Resources, keep: &Options) -> Result<Outcome<Guard>, Error> {
         let inner = &self.inner;
         let options = keep.clone().for_run(&inner.defaults, inner.dialect)?;
@@ -145,9 +146,9 @@ impl Redlatch {
         let mut contest = Contest::new(inner.now(), inner.quorum, keep.ttl, wait, inner.is_http)
             .with_extra_requests(extra.unwrap_or(0));
 
-        // Limit how long an attempt may wait for a slot. An attempt that begins after `keep` would
-        // find the done mark expired, and repeat the job. Allow only half of `keep` plus half of
-        // `wait`, because this replica may have started late.
+        // Limit how long an attempt may wait for an admission slot. Another replica's done mark
+        // expires after `keep`, so an attempt that begins later would repeat the job. Allow only
+        // half of `keep` plus half of `wait`, because this replica may have started late.
         let begun_at = inner.runtime.steady();
         let begin_by = begun_at.saturating_add(keep.ttl / 2 + wait.unwrap_or_default() / 2);
 

@@ -12,8 +12,8 @@ use crate::client::{Guard, Inner, Redlatch, host::Host};
 use crate::driver::{Driver, Target};
 use crate::nodes::{NodeError, Value};
 
-/// The ttl of the lease that `revoke_now` adopts in order to release a revoked lock. It only has to
-/// outlast the release.
+/// The ttl of a temporary lease: `revoke_now` deletes a revoked lock by adopting it as a lease and
+/// releasing that. The lease only has to outlast the release.
 const RELEASE_TTL: Duration = Duration::from_secs(60);
 /// The vote of a node that has no key to revoke.
 const FREE: Vote = Vote::Rejected { remaining: None };
@@ -127,7 +127,8 @@ impl Redlatch {
             let host = Host::adopting(inner.clone(), resources, &lease);
             let session = Session::adopt(config, now, &lease);
             let released = Guard::new(Driver::new(host, target, session)).release().await;
-            // Ignore a loss: only a minority of the nodes may have had the lock.
+            // Ignore `Error::Lost`. The release reports it if a majority has no key to delete, and
+            // the revoked lock may have been on only a minority of the nodes.
             if let Err(error) = released
                 && error.loss().is_none()
             {
@@ -152,7 +153,8 @@ impl Inner {
         Ok(sightings)
     }
 
-    /// Revokes a writer's token on the nodes that had no key: see [`Replacement::of_writer`].
+    /// Revokes the holder's token on the nodes that had no key, in case the holder has since
+    /// repaired its key there. Repeats until no node accepts: see [`Replacement::of_writer`].
     async fn revoke_repairs(&self, resources: &Resources, writer: Replacement, votes: &mut [Vote]) {
         loop {
             let free = votes.iter_mut().enumerate().filter(|(_, vote)| **vote == FREE);

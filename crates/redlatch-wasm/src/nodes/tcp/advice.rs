@@ -55,8 +55,9 @@ pub(super) fn of_wait(
     Some(text)
 }
 
-/// Builds an error from a socket failure. It lists all likely causes, because workerd 1.20260426
-/// discards the real one, and says only "connection attempt failed" (`api/sockets.c++`).
+/// Builds an error from a socket failure, with advice for all likely causes. We cannot tell which
+/// one applies: workerd 1.20260426 discards the cause, and says only "connection attempt failed"
+/// (`api/sockets.c++`).
 pub(super) fn of_socket(server: &Server, has_binding: bool, step: Step, text: &str) -> NodeError {
     let advice: &[&str] = match (step, server.node.needs_tls) {
         (Step::Connection | Step::Auth, _) if has_binding => &[CHECK_BINDING],

@@ -22,8 +22,8 @@ use crate::invocation::steady;
 use crate::nodes::timer::{OnDrop, within};
 use crate::nodes::{NodeError, Purpose, Value};
 
-/// The longest reconnect backoff near the end of a wait. A shorter backoff lets quick retries
-/// connect too often.
+/// The cap on the reconnect backoff for the last attempt of a wait. With a lower cap, quick retries
+/// would open connections too often.
 const LAST_BACKOFF: Duration = WORKER_MIN_PAUSE.saturating_mul(4);
 
 /// The minimum time allowed for all handshakes. If a command times out sooner, the handshakes
@@ -37,8 +37,8 @@ const UNEXPECTED: &str = "unexpected answer; check that the port is that of Redi
 enum Takes {
     All,
     /// Only releases, because the link has *stalled*: a command timed out, and no reply arrived
-    /// meanwhile. A release uses the same connection as its late acquire, so that it cannot
-    /// overtake the acquire.
+    /// meanwhile. An acquire may still be pending on this connection. Its release has to use the
+    /// same connection, so that it cannot overtake the acquire.
     Releases,
     Nothing,
 }
@@ -61,7 +61,8 @@ pub(super) struct Link {
     /// Whether a task is reading the pending replies.
     is_served: Cell<bool>,
     has_sent_acquire: Cell<bool>,
-    /// The stalled links that this link replaced. Their acquires may still arrive.
+    /// Earlier links to this server that stalled and were replaced. Acquires that were sent on them
+    /// may still reach the server.
     stalled: Vec<Weak<Self>>,
     /// Whether this link stalled and was replaced. It then stays open a while longer, so that
     /// [`Self::copy_release`] can send releases behind its late acquires.
@@ -74,10 +75,11 @@ pub(super) struct Link {
     idle_time: Cell<Duration>,
     /// Why the link could not connect, or why its connection ended.
     error: OnceCell<NodeError>,
-    /// When the link failed to connect, or turned out to lead to the wrong server.
+    /// When the link failed to connect or to authenticate, or got an error that calls for a new
+    /// connection (see [`is_stale`]).
     failed_at: OnceCell<Duration>,
-    /// The reconnect backoff: how long after `failed_at` commands still go to this link, instead of
-    /// opening a new connection.
+    /// The reconnect backoff. For this long after `failed_at`, commands still go to this failed
+    /// link instead of opening a new connection.
     backoff: Duration,
 }
 
@@ -123,16 +125,18 @@ impl Link {
         self.server.node == server.node && self.binding.as_ref() == binding
     }
 
-    /// Returns `true` if the connection has ended, other than after failed authentication.
+    /// Returns `true` if the connection broke after it was ready for commands. A connection whose
+    /// authentication failed does not count.
     pub(super) fn is_broken(&self) -> bool {
         self.is_writable() && self.error.get().is_some() && self.refusal.get().is_none()
     }
 
     /// Returns `true` if the next link holds its commands back until it has authenticated.
     ///
-    /// That is the case if this link is replaced before its backoff has ended, and stays so until a
-    /// link connects successfully. Otherwise each new link would send an acquire, which needs a
-    /// release, and that release would skip the backoff again.
+    /// This starts when a failed link is replaced before its backoff has ended, and lasts until a
+    /// link connects successfully. It prevents a reconnect loop. An acquire that is pipelined
+    /// behind the authentication needs a release, and a release may skip the backoff. The
+    /// connection for that release would then carry the next acquire, and so on.
     fn next_awaits_auth(&self) -> bool {
         let Some(failed_at) = self.failed_at.get() else { return false };
         steady() < *failed_at + self.backoff || self.writes_from == Step::Reply
@@ -145,9 +149,9 @@ impl Link {
     }
 
     pub(super) fn takes(&self, purpose: Purpose, timeout: Duration) -> bool {
-        // Cap the backoff at `LAST_BACKOFF` for the last attempt of a wait, which is recognized by
-        // its shortened timeout. During a long backoff, that attempt would fail although the node
-        // has recovered.
+        // Cap the backoff at `LAST_BACKOFF` for the last attempt of a wait. With a long backoff,
+        // that attempt would fail without reconnecting, even if the node has recovered. A last
+        // attempt is recognized by its timeout, which the wait's deadline has shortened.
         let is_unreachable = self.error.get().is_some() && self.refusal.get().is_none();
         let is_last_chance = purpose == Purpose::Acquire && timeout < WORKER_HANDSHAKES;
         let max_backoff =
@@ -158,9 +162,9 @@ impl Link {
 
         let is_authenticated = self.step.get() == Step::Reply && self.refusal.get().is_none();
         if self.failed_at.get().is_some() && !is_authenticated {
-            // Keep the failed link during its backoff, except for a release after the connection
-            // has ended. An acquire may have run on this link, so its release gets a new connection
-            // immediately.
+            // During the backoff, keep commands on this failed link instead of reconnecting. There
+            // is one exception: if the connection has ended and an acquire may have run on it, a
+            // release gets a new connection immediately.
             let is_needed = purpose == Purpose::Release && self.has_sent_acquire.get();
             let has_ended = self.error.get().is_some() || self.socket.is_stale();
             return !(is_needed && has_ended);
@@ -297,8 +301,8 @@ impl Link {
 
         let mut handshake = self.server.handshake().concat();
         if handshake.is_empty() {
-            // Without credentials, send `PING` as the handshake: its reply distinguishes a missing
-            // password from other errors.
+            // With nothing to authenticate, send `PING` as the handshake. If the server requires a
+            // password, the reply says so, and cannot be confused with a command's own error.
             handshake = encode(&[b"PING".into()]);
         }
         if self.is_writable() {
@@ -315,7 +319,8 @@ impl Link {
         Ok(())
     }
 
-    /// Reads the replies to the authentication commands, up to the first failure.
+    /// Reads the replies to the authentication commands. Returns the first refusal, or `None` if
+    /// the server accepted them. `Err` means that the connection failed.
     async fn read_refusal(&self) -> Result<Option<NodeError>, NodeError> {
         let commands = self.server.handshake();
         if commands.is_empty() {
@@ -385,7 +390,9 @@ impl Link {
         }
     }
 
-    /// Raises the idle timeout if a renewal or a release is to follow this command.
+    /// Sets the idle timeout after a command: `WORKER_HELD_IDLE` if a renewal or a release will
+    /// follow, and `WORKER_IDLE` once the lock has ended. `result` is `None` if the command timed
+    /// out.
     fn choose_idle_time(&self, purpose: Purpose, result: Option<&Result<Value, NodeError>>) {
         match (purpose, result) {
             (Purpose::Release | Purpose::Mark, _) => self.idle_time.set(WORKER_IDLE),

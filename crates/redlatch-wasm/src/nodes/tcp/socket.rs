@@ -1,8 +1,8 @@
 //! One socket of a Worker.
 //!
-//! No Rust future waits on an idle socket, because it would leak with each request: when Cloudflare
-//! ends an invocation, its futures are never dropped (see `invocation.rs`). Instead, JavaScript
-//! callbacks watch for the end of the connection, and close the socket.
+//! No Rust future waits on an idle socket. When Cloudflare ends an invocation, its futures are
+//! never dropped (see `invocation.rs`), so each request would leak such a future. Instead,
+//! JavaScript callbacks watch for the end of the connection, and close the socket.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -107,8 +107,9 @@ impl Socket {
     pub(super) fn write(&self, bytes: &[u8]) {
         let Some((_, writer)) = self.streams.get() else { return };
 
-        // Ignore the result of the write, with a JavaScript callback that has no effect. If a
-        // connection cannot be written to, reading fails too, and reports the error.
+        // Ignore the result of the write: if writing fails, reading fails too, and reports the
+        // error. Pushing to a throwaway array serves as a no-op callback that needs no Rust
+        // closure.
         let ignore = method(&Array::new(), "push");
         if let Ok(written) = writer.write(&bytes.into()) {
             written.then(&ignore, &ignore);
@@ -135,7 +136,8 @@ impl Socket {
         }
     }
 
-    /// Marks the socket as idle: no reply is pending.
+    /// Starts a background read while no reply is pending, so that [`Self::is_stale`] can tell if
+    /// the server closes the connection or sends unexpected data.
     pub(super) fn rest(&self) {
         let Some((reader, _)) = self.streams.get() else { return };
 
