@@ -1,7 +1,7 @@
 //! Combines the commands that are queued for one write into [batches](redlatch_core::wire::batch).
 //!
-//! Nothing waits for a batch: commands are queued one by one, and the commands at the end of the
-//! queue are rewritten right before they are sent.
+//! Batching adds no delay. Commands are queued one by one, and right before a write, the batchable
+//! commands at the end of the queue are rewritten as a single script call.
 
 use redis::Value;
 use redlatch_core::wire::BATCH;
@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use super::Progress;
 use super::resp::{put_array, put_bulk, put_number};
 
-/// The initial and maximum backoff after a rejected batch, counted in batches whose commands are
-/// sent singly instead.
+/// After the server rejects a batch, the next few would-be batches are sent as single commands.
+/// These constants are the initial and the maximum number of batches to skip.
 ///
 /// The backoff doubles each time, so a client whose batches are always rejected seldom tries one.
 const MIN_BACKOFF: u32 = 4;
@@ -79,8 +79,8 @@ impl Parts {
 #[derive(Default)]
 pub(super) struct Batcher {
     pub(super) is_allowed: bool,
-    /// Receives one key from the next burst of commands that would form a batch if batching were
-    /// allowed.
+    /// Set while `shards::allow_batches` waits for a burst: at least `MIN_LEN` batchable commands
+    /// in one write. The key of the burst's first command is sent here.
     pub(super) on_burst: Option<oneshot::Sender<Vec<u8>>>,
     /// The open batch: the batchable commands at the end of the unsent bytes.
     last: Parts,
@@ -111,7 +111,11 @@ impl Batcher {
         }
     }
 
-    /// Replaces the last commands with a batch, if worthwhile. Returns how many it replaced.
+    /// Closes the open batch, and replaces its commands in `unsent` with one script call. Returns
+    /// the number of commands replaced.
+    ///
+    /// Returns `None` and leaves `unsent` unchanged if there are fewer than `MIN_LEN` commands, or
+    /// if batching is not allowed or is backing off.
     pub(super) fn close(&mut self, unsent: &mut Vec<u8>) -> Option<usize> {
         let len = self.len();
         let is_worth_it = len >= MIN_LEN && self.is_allowed && self.backoff_left == 0;
@@ -150,7 +154,8 @@ impl Batcher {
             _ => "",
         };
 
-        // All batches of a burst fail together, so only the first one doubles the backoff.
+        // Several batches may be in flight, and they all fail together. Double the backoff only for
+        // the first failure, which finds `backoff_left` at 0.
         if code == "NOSCRIPT" {
             self.sends_source = true;
         } else if self.backoff_left == 0 {

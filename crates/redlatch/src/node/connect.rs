@@ -70,7 +70,7 @@ pub(crate) struct Connected {
     /// A client for more connections to the same server. `None` unless the node is a single server
     /// to which Redlatch connects itself.
     pub(crate) server: Option<Arc<Client>>,
-    /// Detects a failover.
+    /// Detects a failover. `None` unless the node has sentinels.
     pub(crate) watch: Option<FailoverWatch>,
 }
 
@@ -206,8 +206,9 @@ impl Connector {
 
     /// Opens a stream, or returns `None` for a server that only redis-rs can connect to.
     ///
-    /// The fields of `TlsConnParams` are private (`connection.rs` of redis-rs 1.8.5), so our own
-    /// TLS would lack the roots and the client certificate that the application has put there.
+    /// That is the case if the application has set TLS options in redis-rs, such as root
+    /// certificates or a client certificate. Our own TLS cannot read them, because the fields of
+    /// `TlsConnParams` are private (`connection.rs` of redis-rs 1.8.5).
     async fn open_stream(
         &self,
         address: &ConnectionAddr,
@@ -281,8 +282,8 @@ impl Connector {
     }
 }
 
-/// Does nothing: without our TLS feature, the application chooses the root certificates of
-/// redis-rs.
+/// A stub for builds without our TLS feature. In these builds the application chooses the root
+/// certificates of redis-rs, so we don't reload them after an error.
 #[cfg(not(feature = "tls-no-provider"))]
 const fn note_error_of_redis_rs(_error: &redis::RedisError) {}
 

@@ -48,8 +48,8 @@ impl Endpoint {
         }
     }
 
-    /// Returns the scheme and the credentials of the node's servers, unless only the application
-    /// knows them.
+    /// Returns the connection settings of the node's servers, such as the scheme and the
+    /// credentials. `None` if the application makes the connections itself.
     pub(crate) fn server(&self) -> Option<&ConnectionInfo> {
         match self {
             Self::Client(client) => Some(client.get_connection_info()),
@@ -89,7 +89,8 @@ pub(crate) struct Sentinels {
     /// The sentinel reply that the client followed last, so that a reconnect does not go back to a
     /// former primary.
     ///
-    /// A failed connection attempt clears it: the sentinels may have been set up from scratch.
+    /// A failed connection attempt clears it. The sentinels may have been set up from scratch,
+    /// which resets their epochs, so that none of their replies would count as newer.
     pub(crate) followed: Mutex<Option<SentinelReply>>,
 }
 

@@ -11,7 +11,7 @@ use redlatch_types::redact;
 pub(crate) struct NodeError {
     pub(crate) text: Arc<str>,
     pub(crate) kind: NodeErrorKind,
-    /// The node denied access, and would do it again.
+    /// Whether the node denied access, so that a retry would get the same error.
     pub(crate) is_denied: bool,
 }
 
@@ -44,7 +44,7 @@ impl NodeError {
         Self { is_denied: true, ..Self::of_kind(NodeErrorKind::SameServer(other), &text) }
     }
 
-    /// Returns one error for attempts that have all failed.
+    /// Combines the errors of several failed attempts into one.
     pub(crate) fn joined(errors: &[Self]) -> Self {
         let texts: Vec<_> = errors.iter().map(|error| &*error.text).collect();
         let is_denied = !errors.is_empty() && errors.iter().all(|error| error.is_denied);
@@ -113,12 +113,12 @@ impl From<&redis::RedisError> for NodeError {
         };
         let diagnosis = Diagnosis::of(text.as_bytes());
         let kind = match error.code() {
-            // Match on the text. redis-rs 1.8.5 reports any error of `AUTH` as
-            // `AuthenticationFailed` (`check_resp2_auth` in `connection.rs`), so an outage would
-            // look like a wrong password.
+            // Recognize a wrong password by the error text, not by the `ErrorKind`. redis-rs 1.8.5
+            // reports any error of `AUTH` as `AuthenticationFailed` (`check_resp2_auth` in
+            // `connection.rs`), so an outage would look like a wrong password.
             _ if diagnosis == Some(Diagnosis::Login) => NodeErrorKind::Denied,
-            // Don't classify this as `Forbidden`: the server refuses every command with this error,
-            // so it says nothing about this command.
+            // A user who is denied the database gets this error for every command. So don't
+            // classify it as `Forbidden`, which means that one particular command is denied.
             _ if diagnosis == Some(Diagnosis::DatabaseDenied) => NodeErrorKind::Other,
             Some("NOPERM") => NodeErrorKind::Forbidden,
             _ if text.contains("unknown command") => NodeErrorKind::Forbidden,

@@ -70,7 +70,7 @@ impl Steps {
     }
 }
 
-/// The properties of an address that the hints depend on.
+/// Builds the hints for connection errors from the node's address.
 pub(crate) struct Advisor<'a> {
     pub(crate) endpoint: &'a Endpoint,
     pub(crate) tls_parameter: Option<&'static str>,

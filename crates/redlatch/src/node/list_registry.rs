@@ -1,5 +1,6 @@
-//! Registers the client's nodes and restart guard, and compares them with other clients' settings,
-//! as [`redlatch_core::lists`] says. Finds a server that is listed twice.
+//! Stores the client's node list and restart guard on the nodes, and compares them with the
+//! settings of other clients. Also detects a server that is listed twice. See
+//! [`redlatch_core::lists`] for the protocol.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -39,11 +40,11 @@ type Registering = Shared<BoxFuture<'static, ()>>;
 
 /// The replies to one query that was sent to several nodes.
 struct Round {
-    /// The reply of each node. A missing reply is empty.
+    /// The reply of each node, by index. Empty if the node did not reply.
     texts: Vec<Vec<u8>>,
     /// The nodes that replied, even if only with an error.
     reached: NodeSet,
-    /// Two nodes that are one server.
+    /// The names of two nodes that turned out to be the same server, if any.
     same_server: Option<(Arc<str>, Arc<str>)>,
 }
 
@@ -52,8 +53,8 @@ impl ListRegistry {
         !self.restart_guard.is_zero()
     }
 
-    /// Registers the node list in the background, if a registration is due for a lock with this
-    /// ttl.
+    /// Stores the node list on the nodes, in the background, if the schedule says that this is due.
+    /// `ttl` is the ttl of the lock that is being acquired.
     pub(crate) fn register(self: &Arc<Self>, ttl: Duration) {
         if self.accepts_other_nodes {
             return;
@@ -89,28 +90,30 @@ impl ListRegistry {
         lock(&self.list).needs_server_check()
     }
 
-    /// Fails if two nodes that reply `within` this time are the same server.
+    /// Fails if two nodes are the same server. Nodes that take longer than `within` to reply are
+    /// not checked.
     pub(crate) async fn check_servers(
         self: Arc<Self>,
         within: Duration,
     ) -> Result<(), InvalidInput> {
-        // Wait for a registration that is in flight: it would overwrite the marker that reveals a
-        // duplicate server.
+        // Wait for a registration that is in flight. To detect a duplicate server that has no
+        // `run_id`, the check writes a marker through one node and finds it through the other. A
+        // concurrent registration would overwrite that marker.
         self.await_registration(within).await;
         let same = self.query_ids(&self.comparison(), within).await.same_server;
         lock(&self.list).set_same_server(same.is_some());
         same.map_or(Ok(()), |(one, other)| Err(InvalidInput::SameServer(one, other)))
     }
 
-    /// Makes the next lock check for duplicate servers, after a sign that two nodes are the same
-    /// server.
+    /// Records that two nodes seem to be the same server, so that the next acquire checks for
+    /// duplicates.
     pub(crate) fn note_same_server(&self) {
         if !self.accepts_other_nodes {
             lock(&self.list).set_same_server(true);
         }
     }
 
-    /// Warns of a holder with a different node list, once.
+    /// Warns, once, that a lock's holder uses a different node list.
     pub(crate) fn warn_of(&self, other: OtherList) {
         let (node, problem) = self.other_nodes(other.nodes, other.common);
         self.nodes[node].report(problem);
@@ -223,7 +226,7 @@ impl ListRegistry {
 /// Runs the `LISTS` script on one node.
 ///
 /// Fails only if the node cannot be reached. Other errors count as an empty reply, because the user
-/// may lack the ACL permission for the settings.
+/// may lack the ACL permission for the key that stores the clients' settings.
 async fn query(node: &Arc<Node>, is_plain: bool, args: Vec<Vec<u8>>) -> Result<Vec<u8>, NodeError> {
     let command = redis::cmd("EVALSHA").arg(LISTS.sha1).arg(&args[2..]).clone();
     let run = async |connection: Connection| {

@@ -1,7 +1,8 @@
 //! Replaces a connection that has been dropped without notice.
 //!
-//! Load balancers and NAT drop a connection that is idle for some minutes, and tell neither end.
-//! That looks like a server that hangs, so a second connection has to tell the two cases apart.
+//! Load balancers and NAT drop a connection that is idle for some minutes, and tell neither end. To
+//! the client, that looks like a hung server. So after a timeout it opens a second connection,
+//! called a probe: if the probe gets a reply, the server is alive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,21 +18,23 @@ use super::{Connection, Node, NodeError, NodeErrorKind, Opened, State};
 use crate::sync::lock;
 use crate::{clock, trace};
 
-/// Load balancers and NAT do not drop a connection that is idle for less than this.
+/// A connection counts as idle after this long. Load balancers and NAT do not drop a connection any
+/// sooner.
 const MIN_IDLE: Duration = Duration::from_secs(1);
-/// The time allowed for the first reply on a new connection: the longest default node timeout.
+/// The time allowed for the first reply on a new connection. It equals the largest value that the
+/// default node timeout can have.
 const FIRST_REPLY: Duration = Duration::from_millis(500);
-/// The minimum time between probes after failed redirections. While a primary is down, every
-/// redirection to it fails, and a probe cannot help.
+/// The minimum time between two probes that `note_failed_redirection` starts. While a primary of a
+/// cluster is down, every redirection to it fails, and a new connection cannot help.
 const REDIRECTION_BACKOFF: Duration = Duration::from_secs(1);
-/// How long `catch_up` pauses after redis-rs has timed out. The application may have made that
-/// timeout very short.
+/// The delay before `catch_up` resends its `PTTL` after a timeout of redis-rs. The application may
+/// have made that timeout very short, and the loop must not spin.
 const CATCH_UP_DELAY: Duration = Duration::from_millis(100);
 
-/// A second connection that is being made.
+/// A running attempt to open a second connection, which may replace the current one.
 pub(super) struct Probe {
-    /// Whether the probe was caused by a first timeout, and not by one on a connection that was
-    /// already unresponsive.
+    /// `true` if the probe was started by the first timeout since the connection last worked.
+    /// `false` for other probes, such as one on a connection that was already unresponsive.
     is_first: bool,
     done: Shared<BoxFuture<'static, ()>>,
 }
@@ -43,14 +46,15 @@ impl Node {
         self.timed_out_at.load(Ordering::Relaxed) > self.replied_at.load(Ordering::Relaxed)
     }
 
-    /// Returns `true` if no recent reply, timeout or failure shows whether the connection works.
+    /// Returns `true` if the node has had no reply, timeout or failed connection attempt for
+    /// `MIN_IDLE`, so that it is unknown whether the connection still works.
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         let is_old = |at: &AtomicU64| elapsed(at, now) >= MIN_IDLE;
         is_old(&self.replied_at) && is_old(&self.timed_out_at) && is_old(&self.failed_at)
     }
 
-    /// Returns `true` if a closed connection is being replaced, or its replacement has had no time
-    /// to reply.
+    /// Returns `true` if the client is making its first attempt to replace a closed connection.
+    /// Also returns `true` if the connection is younger than `FIRST_REPLY` and has no reply yet.
     pub(crate) fn has_new_connection(&self, now: Instant) -> bool {
         let age = elapsed(&self.replaced_at, now);
         let is_unused = age < FIRST_REPLY && age < elapsed(&self.replied_at, now);
@@ -68,8 +72,8 @@ impl Node {
         self.client.connect_timeout.saturating_add(FIRST_REPLY)
     }
 
-    /// Probes an unresponsive connection. Returns its replacement, or the same connection if a
-    /// reply arrives meanwhile.
+    /// Tries to replace the unresponsive connection with this `generation`. Returns the new
+    /// connection, or the old one if it receives a reply meanwhile.
     pub(crate) async fn replacement(
         self: &Arc<Self>,
         generation: u64,
@@ -126,7 +130,8 @@ impl Node {
         }
     }
 
-    /// Runs `attempt`, and retries once if it times out on a connection that is then replaced.
+    /// Runs `attempt`. If it times out, and the connection turns out to need replacing, runs it
+    /// once more on the new connection.
     pub(crate) async fn retry_after_timeout<T, F: Future<Output = Result<T, NodeError>>>(
         self: &Arc<Self>,
         attempt: impl Fn() -> F,
@@ -178,9 +183,9 @@ impl Node {
 
         // Switch to the new connection if the old one has received no reply during the probe.
         //
-        // That test does not work for a cluster, whose healthy servers keep replying. There, switch
-        // only if the new connection reaches all primaries: until the unresponsive server has been
-        // replaced, a new connection does not help, and stalls all commands.
+        // That test does not work for a cluster, whose healthy servers keep replying. For a
+        // cluster, switch only if the new connection reaches all primaries. While a primary is
+        // still unresponsive, a new connection does not help, and would stall all commands.
         let is_better = match self.endpoint.is_cluster() {
             true => self.reaches_all_primaries(&new.connection).await,
             false => self.replied_at.load(Ordering::Relaxed) < since,
@@ -199,8 +204,8 @@ impl Node {
     /// has found them.
     pub(crate) fn timeout_cause(&self) -> Option<String> {
         let (found_at, error) = lock(&self.missing_primaries).clone()?;
-        // Ignore a result that is older than two connect timeouts. If the server were still
-        // unresponsive, the next probe would have ended by then.
+        // Ignore a result that is older than two connect timeouts, the longest that a probe takes.
+        // If the server were still unresponsive, another probe would have refreshed it.
         let max_age = self.client.connect_timeout.saturating_mul(2);
         (clock::now().saturating_duration_since(found_at) <= max_age).then_some(error)
     }
@@ -218,8 +223,9 @@ impl Node {
 
     /// Returns `true` if the connection was replaced during a call that started at `begun`.
     ///
-    /// Waits for the replacement, within the connect timeout, only if the connection was idle and
-    /// had shown no fault before: a hung server must not delay every call.
+    /// If the connection was idle before the call and this is its first fault, waits for the
+    /// running probe or reconnect, within the connect timeout. Later faults get no such wait, so
+    /// that a hung server does not delay every call.
     pub(crate) async fn is_replaced_since(&self, begun: Instant) -> bool {
         if !self.can_reconnect() || elapsed(&self.replied_at, begun) < MIN_IDLE {
             return false;
@@ -247,8 +253,10 @@ fn elapsed(since: &AtomicU64, now: Instant) -> Duration {
     now.saturating_duration_since(Instant::from_nanos(since.load(Ordering::Relaxed)))
 }
 
-/// Returns `true` if a call that started at `begun` and missed its majority is worth retrying,
-/// because connections have been replaced since, and a majority is now reachable.
+/// Decides whether to retry a call that started at `begun` and failed to reach a majority.
+///
+/// Returns `true` if at least one connection has been replaced since `begun`, and a majority of the
+/// nodes have either replied or got a new connection.
 pub(crate) async fn is_worth_retrying(nodes: &[Arc<Node>], begun: Instant) -> bool {
     let check = |node: &Arc<Node>| {
         let node = node.clone();

@@ -8,8 +8,8 @@ pub(crate) type HostAndPort = (String, u16);
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct SentinelReply {
     pub(crate) address: HostAndPort,
-    /// Grows with each failover, but restarts at 0 with a new configuration file. `None` if the
-    /// user lacks the ACL permission to read it.
+    /// The sentinel's configuration epoch. It grows with each failover, but restarts at 0 with a
+    /// new configuration file. `None` if the user lacks the ACL permission to read it.
     pub(crate) epoch: Option<u64>,
     pub(crate) is_down: bool,
     pub(crate) is_replica: bool,
@@ -19,7 +19,8 @@ pub(crate) struct SentinelReply {
     pub(crate) is_failing_over: bool,
 }
 
-/// Returns the sentinel replies to follow: one, or in a tie one for each server.
+/// Chooses the primary from the sentinels' replies, by the highest epoch and then the most votes.
+/// Returns one reply that names it, or in a tie one reply for each tied server.
 ///
 /// `latest` has an entry for each listed sentinel, and `followed` is the previous choice.
 pub(crate) fn choose(
@@ -42,8 +43,9 @@ pub(crate) fn choose(
     let top = credible.clone().map(rank).max();
     let mut best: Vec<_> = credible.filter(|it| Some(rank(it)) == top).cloned().collect();
 
-    // Without a majority, keep the previous choice unless a usable reply is newer: the unresponsive
-    // sentinels may be the ones with the latest information.
+    // If no majority agrees, the sentinels that have not replied may be the ones with the latest
+    // information. So keep `followed`, unless one of the best replies is newer and names a usable
+    // server.
     if let Some(followed) = followed
         && agreed.is_none()
     {

@@ -1,7 +1,8 @@
 //! Reaches the replicas of a node, to load scripts into them.
 //!
-//! Since 7.0, Redis does not replicate `SCRIPT LOAD` (redis/redis#9812). After a failover, a user
-//! who may not send scripts would get `NOSCRIPT` for every lock.
+//! Since 7.0, Redis does not replicate `SCRIPT LOAD` (redis/redis#9812), so a promoted replica
+//! would lack the scripts. A user without the ACL permission for `EVAL` cannot resend them, and
+//! would get `NOSCRIPT` for every lock.
 
 use std::sync::Arc;
 
@@ -35,8 +36,8 @@ impl Node {
             (Endpoint::Sentinels(_), None) => {
                 vec!["its replicas: the server does not name them to this user (+info)".to_owned()]
             }
-            // Without sentinels, only report the replicas, and don't connect to them. The client
-            // sends the password only to servers that it finds through the node's address.
+            // Without sentinels, only report the replicas. Connecting would send them the password,
+            // and the client sends it only to servers that it finds through the node's address.
             (_, replicas) => {
                 let replicas = replicas.into_iter().flatten();
                 replicas.map(|(host, port)| format!("its replica {host}:{port}")).collect()

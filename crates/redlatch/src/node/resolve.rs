@@ -25,8 +25,8 @@ type Lookups = HashMap<(String, u16), (Instant, Lookup)>;
 pub(super) struct Resolver {
     custom: Option<Arc<dyn AsyncDNSResolver>>,
     /// System lookups whose result has not been used yet. A lookup may outlast the connect timeout,
-    /// as when the first name server is down. The next connection attempt then waits for the same
-    /// lookup.
+    /// for example when the first name server is down. Keeping it here lets the next connection
+    /// attempt wait for the same lookup instead of starting over.
     pending: Arc<Mutex<Lookups>>,
 }
 

@@ -1,4 +1,4 @@
-//! Runs a script on a node that may not have it, as [`ScriptCall`] says.
+//! Runs a script on a node that may not have it loaded. [`ScriptCall`] defines the fallbacks.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,8 @@ use crate::clock;
 use crate::diagnostic::Problem;
 use crate::sync::lock;
 
-/// Runs the `EVALSHA` of a script, in whatever way the node allows.
+/// Sends `command`, an `EVALSHA`. If the node lacks the script or forbids the command, retries with
+/// the fallbacks of [`ScriptCall`].
 pub(crate) async fn run_script(
     node: &Arc<Node>,
     connection: &Connection,
@@ -34,7 +35,8 @@ pub(crate) async fn run_script(
 /// Tracks how one command calls its script, across retries.
 pub(crate) struct ScriptAttempt {
     way: ScriptCall,
-    /// The reason for a failed try: the first permission error, if there was one.
+    /// The error that made the command fall back, or `None` if no try has failed. The first
+    /// permission error takes priority over later errors.
     refusal: Option<NodeError>,
     /// Whether the command was already resent as `EVALSHA`, relying on another command that carries
     /// the script's source.
@@ -84,7 +86,8 @@ impl ScriptAttempt {
         self.failed(command, error)
     }
 
-    /// Switches to the next way of calling the script, if that can help.
+    /// Handles the `error` of a try. Returns `Ok` after switching to the next way of calling the
+    /// script, and the caller should resend. Returns the error to report if no fallback can help.
     pub(crate) fn failed(
         &mut self,
         command: &redis::Cmd,
@@ -137,7 +140,8 @@ impl ScriptAttempt {
     }
 }
 
-/// Checks periodically, in the background, whether an operator has loaded the current scripts.
+/// Checks in the background, at most once per `SCRIPT_RECHECK`, whether an operator has loaded the
+/// current scripts. If so, the node stops using the scripts of an older release.
 fn recheck_scripts(node: &Node, way: ScriptCall) {
     let now = clock::now();
     let next = |at| (now.as_nanos() >= at).then(|| now.saturating_add(SCRIPT_RECHECK).as_nanos());
@@ -167,7 +171,8 @@ fn sha1<'a>(args: &[&'a [u8]]) -> &'a [u8] {
 
 impl Connection {
     /// Decides whether a command that got `NOSCRIPT` has to be resent with the script's source.
-    /// Returns `false` if another command has carried the source since `sent`.
+    /// `sent` is when the command was first sent. Returns `false` if another command has carried
+    /// the source since then.
     fn claim_source(&self, sha1: &[u8], sent: Instant) -> bool {
         // Behind a cluster or a proxy, always send the source: another command may have carried it
         // to a different server.
@@ -200,15 +205,16 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the names of the current scripts that the server lacks, if the user may not send
-    /// them.
+    /// Returns the names of the current scripts that the server lacks. Returns an empty list if the
+    /// user may run `EVAL`, because the client can then send the scripts itself.
     pub(crate) async fn missing_scripts(&self) -> Vec<&'static str> {
         let refusal = self.error_of(without_keys("EVAL", "return 1")).await;
         if refusal.is_none_or(|error| error.kind != NodeErrorKind::Forbidden) {
             return Vec::new();
         }
 
-        // Call each script, because such a user may not send `SCRIPT EXISTS` either.
+        // Call each script to see if it is loaded. `SCRIPT EXISTS` is no option: a user who may not
+        // run `EVAL` may not run that command either.
         let calls =
             VERSIONS.iter().map(|it| self.error_of(without_keys("EVALSHA", it.current.sha1)));
         let is_missing = |error: &NodeError| error.text.starts_with("NOSCRIPT");

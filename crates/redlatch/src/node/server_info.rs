@@ -22,7 +22,7 @@ const MIN_VERSION_FOR_REPLICAS: [u32; 3] = [6, 2, 7];
 /// The `INFO` of each server behind a node: one, or the primaries of a cluster.
 pub(crate) struct ServerInfo {
     servers: Vec<Server>,
-    /// Why a section is missing, if a server says so.
+    /// The error that a server returned instead of a section of `INFO`, if any.
     error: Option<String>,
 }
 
@@ -65,10 +65,10 @@ impl ServerInfo {
         let mut servers: Vec<_> = servers.into_values().collect();
         servers.resize_with(servers.len().max(1), Server::default);
         for it in &mut servers {
-            // Behind a custom host name, only this field of `INFO` identifies AWS MemoryDB. Without
-            // it, the client would warn of replicas that cannot forget a lock. The value is
-            // unconfirmed on a real MemoryDB, but zvi-code/valkey-search-bench looks for the same
-            // (`getEngineType` in `loader/search_utils.c`, commit 298bd66).
+            // Also detect AWS MemoryDB by the `os:` field, its only sign behind a custom host name.
+            // MemoryDB's replicas cannot forget a lock, so the client should not warn of them. The
+            // value is unconfirmed on a real MemoryDB, but zvi-code/valkey-search-bench looks for
+            // the same (`getEngineType` in `loader/search_utils.c`, commit 298bd66).
             it.has_shared_log = client.is_some_and(is_memory_db)
                 || field(&it.server, "os:") == Some("Amazon MemoryDB");
         }
@@ -100,16 +100,16 @@ impl ServerInfo {
         self.servers.iter().any(|it| it.has_mode("cluster"))
     }
 
-    /// Returns `true` if the reply comes from a standalone server. Most proxies refuse `INFO`, name
-    /// another mode, or have no `run_id`; [`shards`](super::shards) detects the proxies that
-    /// forward it.
+    /// Returns `true` if `INFO` describes one standalone server. This rules out most proxies, which
+    /// refuse `INFO`, name another mode, or have no `run_id`. A proxy that forwards `INFO` to a
+    /// server passes this test, and [`shards`](super::shards) has to detect it.
     pub(crate) fn is_standalone(&self) -> bool {
         let is_recent = |it: &Server| it.run_id().is_some() && it.age().is_none();
         self.only().is_some_and(|it| it.has_mode("standalone") && is_recent(it))
     }
 
-    /// Returns how to compare tokens. The servers of a cluster may differ, so a cluster uses
-    /// scripts.
+    /// Returns how the plain dialect compares lock tokens on this node. A cluster always uses
+    /// scripts, because its servers may support different commands.
     pub(crate) fn compare(&self, is_cluster: bool) -> Compare {
         let only = self.only().filter(|_| !is_cluster);
         only.map_or(Compare::Script, |it| Compare::of_server(it.server.as_bytes()))
@@ -159,7 +159,8 @@ impl ServerInfo {
         problems
     }
 
-    /// Returns the relevant properties that a server does not report.
+    /// Returns a problem that lists the properties, such as the eviction policy, that could not be
+    /// checked because `INFO` does not report them.
     pub(crate) fn unverified(&self, has_restart_guard: bool) -> Option<Problem> {
         let mut unreported = self.servers.iter().map(|it| it.unreported(has_restart_guard));
         let properties = unreported.find(|properties| !properties.is_empty())?;
@@ -222,8 +223,9 @@ impl Server {
     }
 
     fn replica(&self) -> Option<Problem> {
-        // Not `== "slave"`: KeyDB 5.3.3 reports `active-replica` (Snapchat/KeyDB#165). Such a
-        // server accepts writes, and would pass as a primary.
+        // Treat every role other than `master` as a replica, not only `slave`. KeyDB 5.3.3 reports
+        // `active-replica` (Snapchat/KeyDB#165), and such a server accepts writes, so it would
+        // otherwise pass as a primary.
         (field(&self.replication, "role:")? != "master").then_some(Problem::IsReplica)
     }
 

@@ -1,8 +1,8 @@
-//! Finds out whether one server has all keys of a node, before the node gets a batch.
+//! Checks that a node is not a sharding proxy, before the node gets its first batch.
 //!
-//! A sharding proxy may forward `INFO` to one of its servers, which says that it is standalone. The
-//! proxy would run a batch on the server of its first key, and another client could take the other
-//! locks on the servers where they belong.
+//! A sharding proxy may forward `INFO` to one of its servers, and so look like a standalone server.
+//! It would run a whole batch on the server that owns the batch's first key. The other keys would
+//! be set on the wrong server, and another client could take the same locks on the right one.
 
 use std::sync::{Arc, Weak};
 
@@ -15,9 +15,10 @@ use super::socket::Channel;
 use super::{Node, NodeError, Socket};
 use crate::clock;
 
-/// Allows batches on the connection with this `generation` if its server has all keys. The check
-/// waits for the first `burst` of commands, so a client that needs no batch does not pay for it.
-/// Ends when the connection does.
+/// Enables batches on the connection with this `generation`, if all keys go to a single server.
+///
+/// The check starts only when `burst` reports enough commands for a batch, so a client that never
+/// needs batches does not pay for it. The task ends at the latest when the connection does.
 pub(super) async fn allow_batches(
     node: Weak<Node>,
     generation: u64,

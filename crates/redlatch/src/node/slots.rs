@@ -12,13 +12,13 @@ use super::Node;
 use super::socket::Channel;
 use crate::sync::lock;
 
-/// The first slot of each range, in order, and the number of the range's shard.
+/// The slot ranges in ascending order, each as its first slot and the number of its shard.
 #[derive(Default)]
 pub(super) struct SlotMap(Vec<(u16, usize)>);
 
 impl SlotMap {
     /// Parses a reply to `CLUSTER SLOTS`. Shards are numbered from 1 in the order of their first
-    /// slots, which a failover does not change.
+    /// slots, so a shard keeps its number after a failover.
     fn parse(reply: &Value) -> Option<Self> {
         let ranges = reply.as_sequence()?.iter().map(|range| {
             let [first, _last, primary, ..] = range.as_sequence()? else { return None };
@@ -79,7 +79,7 @@ mod tests {
         let ranges = [(15_495, 16_383, 7_002), (0, 3_300, 7_002), (3_301, 15_494, 7_001)];
         let map = SlotMap::parse(&Value::Array(ranges.map(range).into())).expect("a map");
 
-        // Their slots are 3,300, 7,365 and 15,495.
+        // The slots of the keys `b`, `{c}:1` and `a` are 3,300, 7,365 and 15,495.
         assert_eq!(["b", "{c}:1", "a"].map(|key| map.shard_of(key.as_bytes())), [1, 2, 1]);
     }
 }

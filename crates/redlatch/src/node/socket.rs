@@ -126,8 +126,8 @@ impl Queue {
 
     /// Returns the recipient of the next reply.
     fn pop(&mut self) -> Option<Recipient> {
-        // Close the open batch if the next recipient is still in it, which can happen if a server
-        // sends an unsolicited reply.
+        // Close the open batch if the next recipient is still in it. That recipient's command has
+        // not been written yet, so this happens only if a server sends an unsolicited reply.
         if self.waiting.len() <= self.batcher.len() {
             self.close_batch();
         }
@@ -174,9 +174,11 @@ impl Socket {
         Ok(Self(Arc::new(Handle { shared, task })))
     }
 
-    /// Adds a command to the next write. The recipient gets the reply, or an error. Returns `true`
-    /// if the command is the first of that write, which the caller then has to
-    /// [flush](Self::flush). With `parts`, the command may be batched.
+    /// Queues a command for the next write. `recipient` gets the reply, or an error. If `parts` is
+    /// given, the command may become part of a batch.
+    ///
+    /// Returns `true` if nothing was queued before. The caller must then call
+    /// [`flush`](Self::flush).
     pub(crate) fn queue(
         &self,
         command: &[u8],
@@ -192,7 +194,8 @@ impl Socket {
         } else if queue.in_flight >= MAX_IN_FLIGHT {
             shared.deliver(recipient, Err(full()));
         } else {
-            // Close the batch first, so that no command overtakes an earlier one.
+            // If this command cannot join the open batch, close the batch first. That keeps the
+            // commands in the order in which they were queued.
             if parts.is_none() || queue.batcher.is_full() {
                 queue.close_batch();
             }
@@ -217,7 +220,7 @@ impl Socket {
         key
     }
 
-    /// Enables batches. The server must be known to have all keys.
+    /// Enables batches. Call this only after checking that the server is not a sharding proxy.
     pub(crate) fn allow_batches(&self) {
         lock(&self.0.shared.queue).batcher.is_allowed = true;
     }
@@ -256,7 +259,8 @@ impl Shared {
     async fn serve(self: Arc<Self>) {
         let mut input = Input::default();
         let error = loop {
-            // `biased` cannot starve writing, because replies only arrive for written commands.
+            // `biased` prefers reading, but cannot starve writing: replies arrive only for commands
+            // that were written, so the input runs dry.
             let result = tokio::select! {
                 biased;
                 read = self.read(&mut input) => read,
@@ -394,7 +398,7 @@ impl Channel for Socket {
     }
 }
 
-/// A stream for redis-rs, which makes up for two gaps in version 1.8.5:
+/// Wraps a stream that redis-rs uses, to work around two problems of version 1.8.5:
 ///
 /// - Its parser sets no limit on the size of a reply (`parser.rs`), so a server could fill the
 ///   memory.

@@ -27,8 +27,9 @@ impl Node {
 
     /// Subscribes to `channel` on the server of `connection`.
     ///
-    /// The subscription must be on that server, because it has the locks and notifies their
-    /// waiters. For some seconds after a failover, a sentinel may still name the old primary.
+    /// Use that server instead of querying the sentinels again, because it has the locks and
+    /// notifies their waiters. For some seconds after a failover, a sentinel may still name the old
+    /// primary.
     pub(crate) async fn subscribe(
         &self,
         connection: &Connection,

@@ -110,9 +110,9 @@ fn read_config() -> io::Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     let (added, _invalid) = roots.add_parsable_certificates(found.certs);
     if added == 0 {
-        // Leave out the error's `Display`. It prints the bad line as numbers, and without line
-        // breaks that is the whole file. See `IllegalSectionStart` in `pem.rs` of rustls-pki-types
-        // 1.16.
+        // Print only the error's `context`. Its `Display` prints the bad line of a PEM file as byte
+        // values, and if the file has lost its line breaks, that line is the whole file. See
+        // `IllegalSectionStart` in `pem.rs` of rustls-pki-types 1.16.
         let reason = found.errors.first().map(|error| format!(": {}", error.context));
         return Err(io::Error::other(format!(
             "the system has no certificates{} (SSL_CERT_FILE must name a file, and that must \

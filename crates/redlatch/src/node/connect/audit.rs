@@ -43,8 +43,8 @@ pub(crate) struct Audit<'a> {
 }
 
 impl Audit<'_> {
-    /// Returns the sentinels' problems. Returns none if no sentinel replies, because the node's own
-    /// error then names every sentinel.
+    /// Returns the sentinels' problems. If no sentinel replies, the list is empty: connecting to
+    /// the node fails too, and that error already names every sentinel.
     pub(crate) async fn problems(&self) -> Vec<Problem> {
         let mut poll = Poll::start(self.connector, self.sentinels, self.timeout);
         let errors = poll.errors_of_all().await;
@@ -67,8 +67,8 @@ impl Audit<'_> {
         errors.into_iter().map(fails).chain(differences).collect()
     }
 
-    /// Classifies the `reply` of the sentinel at `index`, which reports a different primary from
-    /// the `followed` one.
+    /// Returns the problem to report for the sentinel at `index`, whose `reply` names a different
+    /// primary than `followed`. Connects to both servers to see if they really are two primaries.
     async fn compare(
         &self,
         index: usize,
@@ -118,7 +118,8 @@ impl Audit<'_> {
     }
 }
 
-/// Returns `true` if a sentinel is leading a failover, or soon reports a different primary.
+/// Returns `true` if, within `FAILOVER_GRACE`, any sentinel is seen leading a failover or switching
+/// to another primary.
 async fn is_failing_over(poll: &mut Poll) -> bool {
     let shows_it = |it: &SentinelReply| it.is_failing_over || it.has_switched;
     let failover = poll.wait_for(|latest| latest.iter().flatten().any(shows_it));

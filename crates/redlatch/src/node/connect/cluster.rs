@@ -40,7 +40,7 @@ impl Channel for Cluster {
         Box::pin(async {
             let replies = replies.await?;
             let mut primaries = replies.first().map(|(_, it)| primaries(it)).unwrap_or_default();
-            // Compare the counts before the addresses. With
+            // If there are as many replies as primaries, don't compare the addresses. With
             // `cluster-preferred-endpoint-type unknown-endpoint`, `CLUSTER SLOTS` names no hosts
             // (`addNodeToNodeReply` in `cluster.c` of Redis 7.0.15), so no address would match, and
             // all primaries would look unreachable.
@@ -145,9 +145,9 @@ impl Connector {
         // `overall_response_timeout` to `None`, or the timeout would limit all retries together
         // (`cluster_handling/client.rs`).
         let mut cluster = redis::cluster::ClusterClientBuilder::new([seed.clone()])
-            // Allow only half of the time: redis-rs 1.8.5 waits this long for a hung server
-            // (`connect_and_check` in `cluster_handling/async_connection/mod.rs`), and must still
-            // connect to the others within our `timeout`.
+            // Allow each server only half of our `timeout`. redis-rs 1.8.5 waits out the whole
+            // `connection_timeout` for a hung server (`connect_and_check` in
+            // `cluster_handling/async_connection/mod.rs`), and needs time to connect to the others.
             .connection_timeout(timeout / 2)
             .min_retry_wait(RETRY_WAIT_MS.0)
             .max_retry_wait(RETRY_WAIT_MS.1)

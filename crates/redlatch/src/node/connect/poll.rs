@@ -19,22 +19,23 @@ use crate::node::primary::{HostAndPort, SentinelReply, agreed_on};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new connection waits for the other sentinels after the first reply.
 const AFTER_FIRST: Duration = Duration::from_millis(200);
-/// How long a new connection waits for the other sentinels after a majority agrees. The leader of a
-/// failover may still have newer information.
+/// How long a new connection waits for the other sentinels after a majority agrees. One of them may
+/// be leading a failover, and already know the new primary.
 const AFTER_MAJORITY: Duration = Duration::from_millis(20);
 /// A primary that has not replied to a sentinel's pings for this long counts as down.
 ///
-/// A sentinel pings each second, but by default flags a primary only after 30 s, and during that
-/// time a leftover sentinel could lead us to a dead server. See `sentinel_ping_period` and
-/// `sentinel_default_down_after` in `sentinel.c` of Redis 7.0.15.
+/// A sentinel pings each second, but by default flags a primary as down only after 30 s. Until
+/// then, a sentinel that is left over from an earlier set-up could lead us to a dead server. See
+/// `sentinel_ping_period` and `sentinel_default_down_after` in `sentinel.c` of Redis 7.0.15.
 const DOWN_MS: u64 = 3000;
-/// The backoff after a sentinel has refused `SENTINEL MASTER`. Each refusal goes into its ACL log.
+/// How long to stop sending `SENTINEL MASTER` to a sentinel that has refused it. Each refusal adds
+/// an entry to the sentinel's ACL log.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(60);
 
 const LOGIN: &str =
     "(sentinels have their own login, which is set by `?sentinel_username=…&sentinel_password=…`)";
 
-/// For each listed sentinel, the result of the last completed query.
+/// For each listed sentinel, the result of the last completed query, or `None` before the first.
 type Results = Vec<Option<Result<SentinelReply, NodeError>>>;
 
 /// Runs a task for each sentinel, so that a hung sentinel delays no other. Dropping this aborts the
@@ -81,7 +82,8 @@ impl Poll {
         self.results.changed().await.is_ok()
     }
 
-    /// Waits for all sentinels, but for at most `max_wait` after the first reply.
+    /// Waits for the first replies of the sentinels, and fails if all sentinels fail. Once one has
+    /// replied, waits at most `max_wait` for the others.
     pub(super) async fn first_round(&mut self, max_wait: Duration) -> Result<(), NodeError> {
         let has_reply = |latest: &[Option<SentinelReply>]| latest.iter().any(Option::is_some);
         self.wait_for_all_or(has_reply).await;
@@ -156,8 +158,8 @@ impl Sentinel {
         &mut self,
         mut connection: MultiplexedConnection,
     ) -> Result<SentinelReply, NodeError> {
-        // Send `SENTINEL MASTER`, which returns the epoch, before the query for the address, so
-        // that the address is never older than the epoch.
+        // Query the epoch (`SENTINEL MASTER`) before the address. In the opposite order, a failover
+        // between the two commands would pair the old primary's address with the new epoch.
         let mut commands = redis::pipe();
         if clock::now() >= self.may_query_state_at {
             commands.cmd("SENTINEL").arg("MASTER").arg(&self.primary);

@@ -20,9 +20,10 @@ use crate::sync::lock;
 
 /// Polls the sentinels to detect a failover away from the primary of one connection.
 ///
-/// A primary that is replaced while it is healthy can keep granting locks for ten seconds and more,
-/// and no connection breaks until then. A sentinel demotes it only after a wait: see
-/// `+convert-to-slave` in `sentinelRefreshInstanceInfo`, `sentinel.c` of Redis 7.0.15.
+/// A broken connection is not a reliable sign of a failover. If a healthy primary is replaced, it
+/// can keep its connections and grant locks for ten seconds and more, because a sentinel waits
+/// before it demotes the server. See `+convert-to-slave` in `sentinelRefreshInstanceInfo`,
+/// `sentinel.c` of Redis 7.0.15.
 pub(crate) struct FailoverWatch {
     sentinels: Arc<Sentinels>,
     poll: Poll,
@@ -35,7 +36,8 @@ impl FailoverWatch {
         self.poll.changed().await
     }
 
-    /// Returns `true` if the latest replies point to another server.
+    /// Updates `followed` from the sentinels' latest replies. Returns `true` if the primary is now
+    /// a different server.
     pub(crate) fn has_moved(&mut self) -> bool {
         let chosen = choose(&self.poll.latest(), Some(&self.followed));
         let same = chosen.iter().find(|it| it.address == self.followed.address);
@@ -89,11 +91,11 @@ impl Connector {
                     return Ok(Connected { watch: Some(watch), ..connected });
                 }
                 Some((Err(error), failed)) => {
-                    // If the server has turned out to be a replica, record that in the replies.
-                    // Among a sentinel's replies, only `SENTINEL MASTER` shows it (`role-reported`
-                    // in `sentinel.c` of Redis 7.0.15), and the user may lack the ACL permission
-                    // for that command. Without `is_replica`, `choose` would stay with the replica,
-                    // and the real primary would not be tried.
+                    // If the server has turned out to be a replica, set `is_replica` in the replies
+                    // that name it. Otherwise `choose` would keep returning the replica, and the
+                    // real primary would not be tried. The sentinels may not have told us: only
+                    // `SENTINEL MASTER` shows the role (`role-reported` in `sentinel.c` of Redis
+                    // 7.0.15), and the user may lack the ACL permission for that command.
                     let same =
                         latest.iter_mut().flatten().filter(|it| it.address == failed.address);
                     for reply in same {
@@ -128,8 +130,8 @@ impl Connector {
     }
 }
 
-/// Returns `true` if the server reports that it is a replica. If the user lacks the ACL permission
-/// for `ROLE`, this trusts the sentinels: a replica would reject our writes.
+/// Returns `true` if the server reports that it is a replica. Returns `false` if the user lacks the
+/// ACL permission for `ROLE`. That is safe, because a replica would reject our writes.
 async fn is_replica(channel: &dyn Channel) -> bool {
     match channel.send(Arc::new(redis::cmd("ROLE"))).await {
         Ok(Value::Array(role)) => role.first() != Some(&Value::BulkString(b"master".to_vec())),

@@ -93,8 +93,8 @@ impl Connect for Shard {
     }
 }
 
-/// Tries the announced address first, so that a server whose certificate covers that address needs
-/// no fallback.
+/// Connects to a server at the address that the cluster announces. If its certificate is rejected
+/// and the address belongs to the seed's host, retries with the seed's host name.
 async fn connect(
     info: impl IntoConnectionInfo + Send,
     config: AsyncConnectionConfig,
@@ -104,8 +104,8 @@ async fn connect(
     {
         // Detect a rejected certificate by the error text of rustls, because redis-rs has no
         // separate `ErrorKind` for it: see `note_error_of_redis_rs` in `tls.rs`. If the text
-        // changes, the seed's name is never tried. It is unconfirmed that native-tls has this word
-        // on every system.
+        // changes, the retry below never happens. It is unconfirmed that the error of native-tls
+        // contains "certificate" on every system.
         Err(error) if error.to_string().contains("certificate") => error,
         result => return result.map(Shard),
     };
