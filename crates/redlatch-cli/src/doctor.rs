@@ -30,7 +30,8 @@ struct Document<'a> {
     key_prefix: &'a str,
     nodes: Vec<NodeDocument<'a>>,
     diagnostics: &'a [Diagnostic<'a>],
-    /// A copy of `diagnostics`, for scripts that expect the field names of commit c9ff9eb.
+    /// The same problems as `diagnostics`, under the old field names of commit c9ff9eb. Kept for
+    /// existing scripts.
     findings: Vec<serde_json::Value>,
 }
 
@@ -44,7 +45,7 @@ struct NodeDocument<'a> {
     /// How far the node's clock is ahead of this machine's; null if the node does not report its
     /// time.
     clock_ahead_us: Option<i64>,
-    /// The maximum error of `clock_ahead_us`.
+    /// The maximum measurement error of `clock_ahead_us`; null if that field is null.
     clock_uncertainty_us: Option<u64>,
 }
 

@@ -99,7 +99,7 @@ pub(crate) struct Failure {
     /// Whether most nodes rejected the credentials or denied an ACL permission.
     pub(crate) is_denied: bool,
     message: String,
-    /// Each node's reply.
+    /// One line for each node's reply, which only --verbose shows.
     pub(crate) nodes: Vec<String>,
 }
 
@@ -159,9 +159,9 @@ impl From<Error> for Failure {
         let mut message = error.to_string();
         let Some(votes) = error.votes() else { return Self::new(exit, message) };
 
-        // Shorten the library's message by removing `votes.reasons()`, which lists the replies of
-        // the nodes that did not accept. Keep the list only if error replies caused the failure.
-        // --verbose shows all replies in any case.
+        // The library's message includes `votes.reasons()`, the replies of the nodes that did not
+        // accept. Remove that list for brevity, unless error replies caused the failure. --verbose
+        // shows all replies in any case.
         let needs_reasons = votes.has_answered_error() && exit == Exit::NoQuorum;
         if !needs_reasons {
             message = message.replace(&votes.reasons(), "");

@@ -84,11 +84,11 @@ fn execute(command: Command, log: Log) -> Result<Exit, Failure> {
 
 /// Runs `task` on the main thread.
 ///
-/// The supervised command asks Linux to kill it when its parent dies. Linux takes the parent to be
-/// the thread that spawned the command, so that thread must not exit early.
+/// The supervised command asks Linux to kill it when its parent dies. For Linux, the parent is the
+/// thread that spawned the command, not the process.
 ///
-/// Otherwise the command would die with that thread. See the warning about `PR_SET_PDEATHSIG` in
-/// `prctl(2)`, man-pages 6.03.
+/// If a worker thread spawned the command and then exited, the command would be killed. See the
+/// warning about `PR_SET_PDEATHSIG` in `prctl(2)`, man-pages 6.03.
 fn block_on(task: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| {

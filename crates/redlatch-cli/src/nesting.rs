@@ -26,8 +26,9 @@ struct OuterLock {
     fence: Option<u64>,
     nodes: u64,
     key: u64,
-    /// Distinguishes locks that can be held concurrently with the same `key` and `nodes`: locks in
-    /// different databases, and the permits of a semaphore.
+    /// A hash of the databases and of the guard's resource names. It tells apart locks that have
+    /// the same `key` and `nodes`, but can be held concurrently: locks in different databases, and
+    /// the permits of a semaphore.
     variant: u64,
 }
 
@@ -40,7 +41,8 @@ impl Namespace {
         }
     }
 
-    /// Returns the value of [`OUTER_LOCKS_VARIABLE`] for a command that runs under this guard.
+    /// Returns the value of [`OUTER_LOCKS_VARIABLE`] for the command: the entries that this process
+    /// inherited, plus one for each of `resources`, which `guard` holds.
     pub(crate) fn outer_locks_with(&self, resources: &[String], guard: &Guard) -> String {
         let variant = hash((self.databases, guard.resources().to_string()));
         let mut locks = OuterLock::inherited();
@@ -55,7 +57,8 @@ impl Namespace {
         locks.iter().map(OuterLock::to_string).collect::<Vec<_>>().join(",")
     }
 
-    /// Fails if an acquire has failed because an outer redlatch holds the same lock.
+    /// Calls [`Self::check`] if `failure` means that the lock is held. `Ok` means only that no
+    /// self-deadlock was found, so the caller still has to handle `failure`.
     pub(crate) async fn check_failure(
         &self,
         redlatch: &Redlatch,
@@ -65,7 +68,8 @@ impl Namespace {
         if failure.exit == Exit::Contended { self.check(redlatch, resources).await } else { Ok(()) }
     }
 
-    /// Fails if a lock that the nodes reported as contended is held by an outer redlatch.
+    /// Fails if an outer redlatch holds one of `resources`. Call this only after the nodes have
+    /// reported the lock as contended.
     pub(crate) async fn check(
         &self,
         redlatch: &Redlatch,
@@ -76,9 +80,10 @@ impl Namespace {
                 continue;
             };
 
-            // Compare the current holder's fence with the outer lock's fence, and fall back on
-            // comparing node addresses. Addresses can mislead: two of them may lead to the same
-            // server, and the lock may have a new holder by now.
+            // The outer redlatch is the holder if the lock on the nodes has its fence. If the
+            // fences cannot be compared, assume that it is the holder if it uses the same node
+            // addresses. That is less reliable: different addresses may lead to the same server,
+            // and the lock may have a new holder by now.
             if has_fence(redlatch, name, outer.fence).await.unwrap_or(outer.nodes == self.nodes) {
                 let message = format!(
                     "lock {name} is taken, and this command runs under it; locks are not re-entrant"

@@ -11,7 +11,8 @@ use std::time::Duration;
 use crate::args::Verbosity;
 use crate::exit::{Exit, Failure};
 
-/// Limits for the background writer, in case nothing reads standard error.
+/// How many lines the background writer queues, and how long `flush` waits for it. These limits
+/// matter if nothing reads standard error, so that writes block.
 const MAX_QUEUED_LINES: usize = 256;
 const MAX_FLUSH_WAIT: Duration = Duration::from_secs(5);
 
@@ -68,8 +69,9 @@ impl Log {
 
 /// Redacts the password of each user-supplied address in a message for standard error.
 ///
-/// The user may pass an address in the wrong position: as a lock name, a file or the command. Other
-/// addresses in the text are examples, and are left unchanged.
+/// A message can contain a password if the user passed an address by mistake as a lock name, a file
+/// or the command. Only addresses from the arguments and the `REDLATCH*` variables are redacted.
+/// Other addresses in the text are our own examples.
 pub(crate) fn without_passwords(mut text: String) -> String {
     let variables =
         env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"REDLATCH"));

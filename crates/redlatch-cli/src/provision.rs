@@ -39,7 +39,8 @@ pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failur
     if fresh_count == node_count {
         Ok(Exit::Done)
     } else {
-        // Name both possible reasons, because `declare_fresh` does not report which one applies.
+        // The library's `declare_fresh` does not say why it left a node out, so name both possible
+        // reasons.
         let why = "the others were used before, or have failed (see `redlatch doctor`)";
         let message = format!("{fresh_count} of {node_count} nodes are fresh now; {why}");
         Err(Failure::new(Exit::NoQuorum, message))

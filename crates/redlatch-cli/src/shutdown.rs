@@ -9,7 +9,8 @@ use crate::config::Settings;
 
 /// How long to wait for slow nodes before exiting after a success.
 ///
-/// This is ample for a healthy node, yet too short to notice. Keys left on slower nodes expire.
+/// A healthy node replies well within this time, and a user does not notice the delay. If a slower
+/// node misses a release, its key expires with the ttl.
 pub(crate) const WAIT_AFTER_SUCCESS: Duration = Duration::from_millis(50);
 /// How long to wait for releases after a failure.
 pub(crate) const WAIT_AFTER_FAILURE: Duration = MAX_DEFAULT_NODE_TIMEOUT;
@@ -23,8 +24,9 @@ const MAX_RECONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// Returns how long to wait for a release after a signal has asked Redlatch to stop.
 pub(crate) fn max_release_wait(settings: &Settings) -> Duration {
-    // Add one node timeout, which is the time needed to replace a half-open connection. Cap it, so
-    // that slow nodes do not use up the grace period of a service manager.
+    // Add one node timeout, which is the time needed to replace a half-open connection. Cap it at
+    // `MAX_RECONNECT_TIME`, because a service manager that has sent SIGTERM waits only a limited
+    // time before it sends SIGKILL.
     let node_timeout = settings.node_timeout.unwrap_or(MAX_DEFAULT_NODE_TIMEOUT);
     RELEASE_TIME + node_timeout.min(MAX_RECONNECT_TIME)
 }

@@ -37,7 +37,7 @@ impl Terminal {
 
 /// Signals that ask a program to terminate.
 pub(crate) const STOP_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
-/// Signals that only mean something to the command.
+/// Signals that redlatch forwards to the command, and otherwise ignores.
 const FORWARD_ONLY: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::URG];
 /// Job control signals, which redlatch forwards only if there is no terminal.
 ///
@@ -47,8 +47,8 @@ const JOB_CONTROL: [Signal; 4] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Sign
 /// Signals that a terminal sends to the command, and to redlatch too.
 const SENT_BY_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
 
-/// How long a wrapper such as `npm run` may take to forward a signal that it also received from the
-/// terminal.
+/// After the terminal has sent a signal, the same signal from a process counts as a duplicate for
+/// this long. A wrapper such as `npm run` also receives Ctrl-C, and forwards it to redlatch.
 const MAX_DUPLICATE_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns [`STOP_SIGNALS`], and the other signals that terminate most programs.
@@ -175,7 +175,7 @@ struct Listener {
     /// A second handler for the same signal, which records the sender of each delivery. `None` if
     /// the signal cannot come from a terminal.
     origins: Option<SignalsInfo<WithRawSiginfo>>,
-    /// When the terminal last sent the signal.
+    /// When the terminal last sent the signal, or `None` if it never has.
     last_from_terminal: Option<Instant>,
 }
 
@@ -238,14 +238,14 @@ pub(crate) fn exit(signal: Signal) -> Exit {
 
 /// Terminates redlatch with the signal that ended the command or the wait for a lock.
 ///
-/// After Ctrl-C, bash aborts its script only if the program died of the signal. This function
-/// returns for signals other than HUP, INT and TERM, and the caller then exits with a code.
+/// After Ctrl-C, bash aborts its script only if the program died of the signal. After a normal exit
+/// with any code, the script would continue: see SIGNALS in the manual of bash 5.2.
 ///
-/// After a normal exit with any code, the script would continue: see SIGNALS in the manual of bash
-/// 5.2.
+/// Only HUP, INT and TERM are raised. For other signals this function returns, and the caller exits
+/// with a code.
 pub(crate) fn terminate_by(number: u8) {
     let number = i32::from(number);
-    // Not QUIT, which would dump core.
+    // Leave out QUIT: dying of it would dump core.
     let fatal = [Signal::HUP, Signal::INT, Signal::TERM];
     let is_fatal = fatal.iter().any(|signal| signal.as_raw() == number);
 

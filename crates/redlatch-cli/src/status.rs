@@ -49,7 +49,8 @@ struct NodeStatus<'a> {
     state: &'static str,
     /// The key's remaining ttl; null if there is no key, or the key never expires.
     remaining_ms: Option<u64>,
-    /// The last fence of the lock that the node remembers.
+    /// The lock's latest fencing token on this node; null if the node has none, or its state is
+    /// unknown.
     fence: Option<u64>,
     /// Why the node's state is unknown.
     error: Option<&'a str>,

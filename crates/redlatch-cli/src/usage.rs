@@ -58,13 +58,14 @@ fn is_deliberate_help_request(args: &[OsString]) -> bool {
         return false;
     }
 
-    // Parse all but the last argument, to find out in which position the last argument appears.
-    // With `ignore_errors`, clap accepts an incomplete line, and fails only if it meets a help or
+    // Parse the line without its last argument, to see what precedes the flag. With
+    // `ignore_errors`, clap accepts an incomplete line, and fails only if it meets a help or
     // version flag.
     let lenient = Arguments::command().ignore_errors(true);
     let is_last_a_subcommand = lenient.find_subcommand(last).is_some();
     let Ok(matches) = lenient.try_get_matches_from(all_but_last) else {
-        // The flag is not last. That is deliberate only in the form `redlatch --help run`.
+        // A help or version flag comes before the last argument. Count it as deliberate only in the
+        // form `redlatch --help run`.
         return matches!(all_but_last, [_redlatch, _flag]) && is_last_a_subcommand;
     };
 
@@ -80,8 +81,8 @@ fn is_deliberate_help_request(args: &[OsString]) -> bool {
 /// URLs.
 pub(crate) fn describe(mut error: clap::Error, args: &[OsString]) -> String {
     if let Some(tip) = tip(&error, args) {
-        // Remove clap's own suggestion, and the usage line that repeats it. Clap suggests the most
-        // similar flag, such as --node-timeout for --timeout.
+        // Our tip replaces clap's suggestion, so remove that and the usage line that repeats it.
+        // Clap just picks the most similar flag, which can mislead: --node-timeout for --timeout.
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::Usage);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));

@@ -99,8 +99,8 @@ fn continues_previous_line(line: &str) -> bool {
 /// Returns `true` if the `part` after a comma continues `url`.
 ///
 /// This is the case if `part` is another sentinel or cluster host, or an option of a .NET
-/// connection string, as in `host:6379,ssl=true`. Such a string is kept whole, so that the
-/// library's error can name it.
+/// connection string, as in `host:6379,ssl=true`. Connection strings are not supported, but the
+/// library recognizes an unsplit one, and says so in its error.
 fn continues_after_comma(url: &str, part: &str) -> bool {
     let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
     let allows_several_hosts = scheme.ends_with("+sentinel") || scheme.ends_with("+cluster");

@@ -21,8 +21,8 @@ use crate::output::Log;
 
 /// How long an acquire that has a majority waits for the remaining nodes.
 ///
-/// Their replies can reveal a client with a different node list. Each process takes only one lock,
-/// so it cannot learn of such a client from earlier acquires.
+/// A late reply can reveal another client with a different node list. A long-lived client would
+/// learn of that from earlier acquires, but a CLI process takes only one lock.
 const WAIT_FOR_ALL_NODES: Duration = Duration::from_millis(200);
 
 /// The environment variable with the URLs of the nodes.
@@ -68,7 +68,8 @@ impl Settings {
         log.info(settings.origin());
 
         // Warn about `REDLATCH_KEY_PREFIX`, which users may expect to work, but which redlatch
-        // ignores. Honoring the variable now would change the keys of running systems that set it.
+        // ignores. We cannot start to honor it: deployments that already set it would switch to
+        // different keys when they upgrade.
         let prefix = settings.key_prefix.as_deref().unwrap_or_default();
         if non_empty_env("REDLATCH_KEY_PREFIX").is_some_and(|value| value != prefix) {
             log.warn(format_args!(
@@ -79,8 +80,8 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Describes the configuration file and the key prefix in use. Clients that disagree on the
-    /// prefix do not share locks.
+    /// Describes the configuration file and the key prefix in use, for messages. The prefix is
+    /// worth showing because clients with different prefixes do not exclude each other.
     pub(crate) fn origin(&self) -> String {
         let file = match &self.path {
             Some(path) => format!("settings from {}", path.display()),

@@ -37,8 +37,8 @@ pub(super) fn read(file: Option<&Path>) -> Result<String, Failure> {
     })
 }
 
-/// Fails unless `path` leads to a regular file owned by this user. In a shared folder, another user
-/// could plant a symlink or a FIFO.
+/// Fails unless `path` leads to a regular file owned by this user. Without this check, another user
+/// could plant a symlink or a FIFO at that path in a shared folder.
 fn check_owned_by_user(path: &Path) -> io::Result<()> {
     let uid = rustix::process::geteuid().as_raw();
     // If the path is a symbolic link, both the link and its target must belong to the user.

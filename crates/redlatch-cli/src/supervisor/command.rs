@@ -5,8 +5,8 @@
 //! process group.
 //!
 //! Both helpers have to run our code, and running code between fork and exec requires `unsafe`. So
-//! redlatch re-executes itself, with an `argv[0]` that selects the helper. Without `/proc`, there
-//! are no helpers.
+//! redlatch re-executes itself, with an `argv[0]` that selects the helper. That needs
+//! `/proc/self/exe`, so without `/proc` the command is started directly, with no helpers.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -70,9 +70,9 @@ pub(super) fn start(
 
 /// A process that kills the command and its process group if redlatch dies.
 ///
-/// Linux's parent-death signal is not enough: it does not reach the group, and is cleared when the
-/// command changes its user. In both cases, processes would keep running without the lock. See
-/// `PR_SET_PDEATHSIG` in `prctl(2)`, man-pages 6.03.
+/// The launcher's parent-death signal is not enough. It kills only the command and not its process
+/// group, and Linux clears it when the command changes its user. In both cases, processes would
+/// keep running without the lock. See `PR_SET_PDEATHSIG` in `prctl(2)`, man-pages 6.03.
 pub(super) struct Watchdog(Child);
 
 impl Watchdog {
@@ -139,8 +139,8 @@ fn launch(parent: Pid, program: &OsStr, args: env::ArgsOs) -> io::Error {
 
 /// Passes systemd's sockets and keep-alive timer (`WatchdogSec`) from `parent` on to the command.
 ///
-/// systemd's variables name the one pid that may use them, so this replaces the pid of `parent`
-/// with this process's pid, which the command keeps after exec.
+/// systemd sets `LISTEN_PID` and `WATCHDOG_PID` to the only process that may use these features,
+/// which is `parent`. This changes them to the launcher's pid, which the command keeps after exec.
 ///
 /// With the pid of redlatch in `LISTEN_PID`, `sd_listen_fds` would tell the command that it has no
 /// sockets (`sd-daemon.c` of systemd).
@@ -148,8 +148,8 @@ fn inherit_systemd_pids(parent: Pid, command: &mut Command) {
     let names_parent = |variable| env::var(variable).is_ok_and(|pid| pid == parent.to_string());
 
     if names_parent("LISTEN_PID") {
-        // Remove the optional `LISTEN_PIDFDID`, which newer systemd versions set, and which
-        // identifies the parent too.
+        // Also remove `LISTEN_PIDFDID`, which newer versions of systemd set. It is optional, and
+        // would still identify the parent.
         command.env("LISTEN_PID", getpid().to_string()).env_remove("LISTEN_PIDFDID");
     }
     if names_parent("WATCHDOG_PID") {

@@ -44,8 +44,8 @@ pub(crate) struct Supervisor {
     signals: Signals,
     /// Receives SIGCHLD.
     child_ended: unix::Signal,
-    /// The INT, QUIT or TERM that arrived while the command ran. It cancels all later waits, so the
-    /// command is not started again.
+    /// The INT, QUIT or TERM that arrived while the command ran, if any. Once it is set,
+    /// `unless_stopped` fails immediately, so `lead` does not start the command again.
     shutdown_signal: Option<Signal>,
     /// Whether some processes could not be stopped, and keep running without a lock.
     has_survivors: bool,
@@ -85,8 +85,9 @@ impl Supervisor {
     /// Treats the command as a long-running service, as `redlatch lead` requires.
     pub(crate) fn treat_as_service(&mut self) {
         self.is_service = true;
-        // Without a terminal, ignore HUP while waiting for the lock. HUP is then a service
-        // manager's request to reload, which standby hosts get too, and they must keep waiting.
+        // Without a terminal, ignore HUP while waiting for the lock. In that setting, HUP is a
+        // service manager's request to reload the configuration. Standby hosts get it too, and must
+        // not exit.
         if self.terminal == Terminal::Absent {
             self.signals.ignore_while_waiting(Signal::HUP);
         }
@@ -105,7 +106,8 @@ impl Supervisor {
         loop {
             tokio::select! {
                 result = &mut task => return result,
-                // As PID 1 of a container, redlatch has to reap all orphans.
+                // Reap exited children while waiting: as PID 1 of a container, redlatch is the
+                // parent of all orphans.
                 _ = self.child_ended.recv() => reap_children().for_each(drop),
             }
         }

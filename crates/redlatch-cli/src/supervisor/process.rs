@@ -30,7 +30,8 @@ pub(super) struct Process {
     pub(super) name: String,
     /// Whether the process ignores SIGINT, as the background jobs of a script do.
     pub(super) ignores_interrupt: bool,
-    /// Whether the process is a zombie, which may never be reaped.
+    /// Whether the process has exited. It stays in `/proc` as a zombie until its parent reaps it,
+    /// which may never happen.
     pub(super) has_ended: bool,
 }
 
@@ -88,7 +89,8 @@ impl Process {
         let number_at = |index: usize| fields.get(index)?.parse::<i32>().ok();
         let ignored_signals = fields.get(field::IGNORED_SIGNALS)?.parse().ok()?;
 
-        // The state describes only the main thread, so also check the number of threads.
+        // A process whose main thread has exited shows as a zombie, even if other threads still
+        // run. So also check the number of threads.
         let is_zombie = matches!(*fields.get(field::STATE)?, "Z" | "X");
         let has_other_threads = !matches!(*fields.get(field::THREADS)?, "0" | "1");
 

@@ -24,13 +24,15 @@ const SHUTDOWN_SIGNALS: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::TERM];
 /// window may be resized while the command finishes.
 const HARMLESS_SIGNALS: [Signal; 3] = [Signal::CONT, Signal::WINCH, Signal::URG];
 
-/// The signals of one run, reduced to what the three decisions need.
+/// A summary of the signals that redlatch has received during one run of the command.
 #[derive(Default)]
 pub(super) struct SignalHistory {
-    /// The signal that most likely caused the exit, should the command exit now: the latest of
-    /// `SHUTDOWN_SIGNALS`, or else the latest signal that is not in `HARMLESS_SIGNALS`.
+    /// The signal to blame if the command exits now. This is the latest of `SHUTDOWN_SIGNALS`, or
+    /// else the latest signal that is not in `HARMLESS_SIGNALS`. `None` if no such signal has
+    /// arrived.
     likely_exit_cause: Option<Received>,
-    /// The signal that has interrupted the work, which may then be unfinished despite exit code 0.
+    /// The signal that has interrupted the command's work, if any. If it is set, the work may be
+    /// unfinished even if the command exits with 0.
     interrupted_by: Option<Signal>,
 }
 
@@ -48,8 +50,8 @@ impl SignalHistory {
             self.interrupted_by = Some(signal);
         }
 
-        // Never replace a shutdown signal with any other kind of signal: `shutdown_signal` reads
-        // this field.
+        // Once `likely_exit_cause` holds INT, QUIT or TERM, only another of these may replace it.
+        // `shutdown_signal` reads this field, and would otherwise miss the request to shut down.
         if SHUTDOWN_SIGNALS.contains(&signal) || self.shutdown_signal().is_none() {
             self.likely_exit_cause = Some(received);
         }

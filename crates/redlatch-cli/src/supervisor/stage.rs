@@ -57,7 +57,8 @@ impl Limits {
 
 /// How far the supervisor has gone in stopping the processes.
 ///
-/// `loss` is `None` if the reason is a signal or a failed service, and not the loss of the lock.
+/// In the last two stages, `loss` says why the lock is being lost. It is `None` if the lock is
+/// still held, and the processes are stopped because of a signal or a failed service.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Running,
@@ -93,7 +94,8 @@ impl Stage {
 
         match self {
             Self::Running => Self::after_loss(coming_loss.await, guard, limits),
-            // The lock is still held, but its loss cuts the grace period short.
+            // The processes were stopped while the lock was held. Kill them at the end of the grace
+            // period, or earlier if the lock is about to be lost.
             Self::Terminated { loss: None, kill_at } => tokio::select! {
                 loss = coming_loss => Self::Killed { loss: Some(loss) },
                 () = sleep_until(kill_at) => Self::Killed { loss: None },
@@ -102,7 +104,8 @@ impl Stage {
                 sleep_until(kill_at).await;
                 Self::Killed { loss }
             }
-            // Keep watching for a loss, because processes of another user may survive SIGKILL.
+            // Keep watching for a loss. Redlatch may be unable to kill another user's processes,
+            // and keeps the lock while they run.
             Self::Killed { loss: None } => Self::Killed { loss: Some(coming_loss.await) },
             Self::Killed { loss: Some(_) } => pending().await,
         }
@@ -111,8 +114,8 @@ impl Stage {
     /// Returns the stage for a running command whose lock is being lost.
     fn after_loss(loss: Loss, guard: &Guard, limits: Limits) -> Self {
         // Kill without a grace period if the lease has already expired, because another holder may
-        // be running. That happens if redlatch was suspended: normally, it notices an expiry one
-        // stop margin ahead, while the guard is still valid.
+        // be running. Normally redlatch gets here `stop_margin` before the expiry, but it can be
+        // late if it was suspended.
         let has_missed_margin =
             loss == Loss::Expired && !limits.stop_margin.is_zero() && !guard.is_valid();
         if has_missed_margin {
@@ -129,9 +132,9 @@ async fn wait_for_coming_loss(guard: &Guard, limits: Limits, held_since: Instant
     loop {
         let time_left = guard.remaining();
         if time_left <= limits.stop_margin {
-            // Poll `lost` once, to distinguish a rejected renewal from a coming expiry: after a
-            // rejection, the time left drops to zero too. Don't await `lost`, which would use up
-            // the stop margin.
+            // Either the lease is about to expire, or the nodes have rejected a renewal, which sets
+            // `time_left` to zero. Poll `lost` once to tell which. Don't await it: that would use
+            // up the time that the command needs to stop.
             let reported = poll_once(lost.as_mut()).await;
             if reported == Poll::Ready(Loss::Rejected) {
                 return Loss::Rejected;
@@ -148,7 +151,8 @@ async fn wait_for_coming_loss(guard: &Guard, limits: Limits, held_since: Instant
     }
 }
 
-/// Returns why a lease that ends `total_hold` after the grant was not renewed.
+/// Returns why the lease is about to end: it has reached `max_hold`, or renewals have failed.
+/// `total_hold` is the time from the grant to the end of the lease.
 fn expiry_reason(total_hold: Duration, limits: Limits) -> Loss {
     // Renewal stops on purpose at `max_hold`. Compare with a tolerance: `total_hold` is measured
     // from a little after the grant, so it can fall short of `max_hold`.

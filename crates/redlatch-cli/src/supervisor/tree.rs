@@ -29,7 +29,8 @@ pub(super) struct ProcessTree {
     status: Option<ExitStatus>,
     /// The command's process group. `None` if it shares redlatch's group, or the group is empty.
     command_group: Option<Pid>,
-    /// Descendants that predate the command, such as the `tee` of `exec redlatch > >(tee)`.
+    /// Descendants of redlatch that existed before the command started, and so are not members. An
+    /// example is the `tee` of `exec redlatch > >(tee)`.
     preexisting: Vec<Process>,
     /// The helper process that kills the command if redlatch dies. `None` if it is not running.
     watchdog: Option<Watchdog>,
@@ -108,7 +109,7 @@ impl ProcessTree {
         })
     }
 
-    /// Lets the members that are left outlive redlatch.
+    /// Kills the watchdog, so that the remaining members keep running after redlatch exits.
     pub(super) fn detach(self) {
         if let Some(watchdog) = self.watchdog {
             watchdog.dismiss();
@@ -142,7 +143,8 @@ impl ProcessTree {
 
     /// Returns the remaining members, or `None` if the caller has to try again.
     ///
-    /// The list is unreliable if a child exited during the scan, because it may have forked first.
+    /// The list is unreliable if a child exited during the scan of `/proc`. That child may have
+    /// forked first, and the scan may have missed the new process.
     pub(super) fn members_if_stable(&mut self) -> Option<Vec<Member>> {
         let members = self.members();
         let has_child_exited = self.reap();
@@ -159,8 +161,8 @@ impl ProcessTree {
 
         let processes = redlatch.descendants(|process| self.is_unrelated(process));
         let nested = nested_pids(&processes, &redlatch.name);
-        // If the command itself creates a session, the session id is the command's pid. The
-        // processes in that session are still workers.
+        // A process in any other session than these two is a daemon. The second entry covers a
+        // command that calls `setsid` itself, which makes its pid the session id.
         let worker_sessions = [redlatch.session, Some(self.command)];
 
         let mut members = Vec::new();
@@ -175,8 +177,9 @@ impl ProcessTree {
             });
         }
 
-        // The group may have processes that `/proc` does not show as our descendants. If `/proc`
-        // shows none of the group's processes, one member represents the whole group.
+        // The command's group may have processes that `/proc` does not show as our descendants. So
+        // if the scan found no process in that group, add one member that stands for the whole
+        // group.
         let is_group_visible = processes.iter().any(|process| process.group == self.command_group);
         if !is_group_visible {
             members.extend(whole_group);
@@ -261,7 +264,8 @@ impl ProcessTree {
 
     /// Sends SIGKILL to all members, except for daemons that are spared.
     pub(super) fn kill(&self) {
-        // Kill the members first, because they may be impossible to find once the command ends.
+        // Kill the listed members before the command's group. Once the command has died, its
+        // descendants may be reparented, and no longer be found.
         for member in self.members_to_stop() {
             member.signal(Signal::KILL);
         }

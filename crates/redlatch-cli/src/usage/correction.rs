@@ -76,7 +76,7 @@ fn replace_flock_flags(args: &[OsString]) -> Correction {
     while let Some(arg) = args.next() {
         let takes_url = args.peek().is_some_and(|next| next.to_string_lossy().contains("://"));
         match arg.to_str() {
-            // This is our own `-n`, for a node.
+            // `-n` followed by a URL is our own `--node`, and not the `--nonblock` of `flock`.
             Some("-n") if takes_url => new_args.push(arg.clone()),
             Some("-n" | "--nb" | "--nonblock") => {
                 reasons.push(NO_WAIT_TIP);
