@@ -45,8 +45,8 @@ pub const CLEAN_UP: Duration = Duration::from_millis(200);
 /// The extra time that an operation gets before it counts as hung. Some clients limit their retries
 /// by count rather than by time.
 pub(super) const HANG_TOLERANCE: Duration = Duration::from_secs(2);
-/// If a thread that wakes every few milliseconds is delayed this long, the machine counts as
-/// stalled.
+/// The threshold for a *stall*, in which the machine is too busy to run the harness. A thread wakes
+/// every few milliseconds, and a longer gap between two wakeups is recorded as a stall.
 pub(super) const MIN_STALL: Duration = Duration::from_millis(12);
 
 /// The result of judging a record.
@@ -99,8 +99,8 @@ pub(super) fn find_all(record: &ScaledRecord<'_>) -> Vec<Found> {
     findings
 }
 
-/// Returns the findings that a stall may have hidden. Findings whose harm already occurs in `found`
-/// are left out.
+/// Returns the findings that a stall may have hidden. `found` has the findings that were reported
+/// anyway; a finding with the same `Harm` as one of them is left out.
 pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) -> Vec<Finding> {
     if record.stalls.is_empty() {
         return Vec::new();
@@ -111,8 +111,9 @@ pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) ->
     let hidden = find_all(&record.for_other(&without_stalls));
     let mut suspected: Vec<_> = hidden.into_iter().map(|found| found.finding).collect();
 
-    // Also apply the looser forms of two rules. A stall can shorten or delay the fault itself, and
-    // judging without the stalls does not make up for that.
+    // Also apply the looser forms of the rules for blocked calls and failing extensions. A stall
+    // can shorten or delay the fault itself, and removing the stalls from the record does not undo
+    // that.
     suspected.extend(liveness::suspect_blocked_call(record));
     suspected.extend(progress::suspect_failing_extensions(record));
 

@@ -157,7 +157,7 @@ impl Rehearsal {
         self.carry_out(self.plan(scenario, seed)?)
     }
 
-    /// Draws the plan of the named scenario for these servers.
+    /// Generates the plan of the named scenario from `seed`, for these servers.
     fn plan(&self, scenario: &str, seed: u64) -> Result<Plan, RunError> {
         let nodes = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
         draw_plan(run::scenario(scenario)?, seed, nodes, self.pace)
@@ -176,8 +176,8 @@ impl Rehearsal {
         let pending = immediate_faults(&plan.faults);
         let deadline = Instant::now() + ONSET_TIMEOUT;
         let (onset_sender, onsets) = mpsc::channel();
-        // `without_clients` means that the faults do not control the client's process. They still
-        // act on its proxies.
+        // `without_clients` builds a context in which faults cannot pause or kill the client's
+        // process. They can still act on the client's proxies.
         let faults = Faults::start(FaultContext {
             effect_sender: Some(onset_sender),
             ..FaultContext::without_clients(
@@ -214,7 +214,7 @@ const fn destroys_locks_immediately(fault: &Fault) -> bool {
     matches!(fault.kind, Evict | Flush | Jump { .. } | Crash { keep: Keep::Synced | Keep::Nothing })
 }
 
-/// Returns the numbers of the faults that begin immediately.
+/// Returns the indexes of the faults that begin at 0 ms, for which `carry_out` waits.
 fn immediate_faults(faults: &[Fault]) -> BTreeSet<u16> {
     let mut numbers = BTreeSet::new();
     for (number, fault) in (0..).zip(faults) {
@@ -243,7 +243,7 @@ fn wait_for_onsets(
     Ok(())
 }
 
-/// Draws the plan of a scenario for a client that the harness does not run.
+/// Generates the plan of a scenario from `seed`, for a client that the harness does not run.
 fn draw_plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, RunError> {
     if !scenario.fits(nodes) {
         return Err(RunError::Plan(format!("{} needs more than {nodes} nodes", scenario.name)));
@@ -255,7 +255,8 @@ fn draw_plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Pl
 
     let mut plan = scenario.plan(seed, Sizes { nodes, clients: 1, pace });
     reject_client_stops(&plan)?;
-    // Start all faults immediately, or work that takes a single lock would finish before them.
+    // Start all faults immediately. With their planned delays, a program that takes a single lock
+    // would finish before they begin.
     plan.faults.iter_mut().for_each(|fault| fault.at_ms = 0);
     Ok(plan)
 }
@@ -314,8 +315,9 @@ impl Faults {
             let context = Arc::new(context);
             let records = runtime.block_on(inject::inject_all(&context));
             let first_link_uses_at_end = context.network.links().next().map_or(0, Link::uses);
-            // Drop the nodes first. If this thread had the last reference, the test could exit
-            // before they have stopped.
+            // Drop `context`, which keeps the nodes alive, before sending the result. This thread
+            // may have the last reference to them, and the test must not exit before they have
+            // stopped.
             drop(context);
             drop(done.send(InjectionResult { records, first_link_uses_at_end }));
         })?;

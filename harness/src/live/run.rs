@@ -129,7 +129,8 @@ pub fn introduce(
     Ok((hello, adapter.limits))
 }
 
-/// Starts a client. After `first_timeout`, retries once with `MAX_SLOW_START`.
+/// Starts a client. If it does not start within `first_timeout`, tries once more with the timeout
+/// `MAX_SLOW_START`.
 async fn start_patiently(
     command: &AdapterCommand,
     init: &Init,
@@ -242,10 +243,11 @@ pub fn simulate_at(
     Ok(finished.judge())
 }
 
-/// Returns the scenario that `plan` names, without the guarantees that no client can keep under the
-/// plan's faults.
+/// Returns the scenario that `plan` names, adjusted to the plan's faults. The adjustment waives the
+/// guarantees that no client can keep under those faults.
 fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {
-    // `RANDOM` is not in the list of scenarios, because it cannot draw faults by itself.
+    // Check for `RANDOM` separately. It is not in `SCENARIOS`, because it generates no faults of
+    // its own.
     let named = if plan.scenario == RANDOM.name { &RANDOM } else { scenario(&plan.scenario)? };
     Ok(named.adjusted_to(plan))
 }

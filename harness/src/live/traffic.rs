@@ -44,7 +44,7 @@ pub(super) struct Traffic<'a> {
     log: &'a [LoggedCommand],
     /// When a replica took over the address of node 0, if there was a failover.
     failover_at: Option<Duration>,
-    /// Values that were seen in keys.
+    /// Every value that a poll has found in a lock's key.
     stored_values: HashSet<&'a [u8]>,
     /// For each token, the acquires that have used it, in order.
     token_uses: HashMap<&'a [u8], Vec<TokenUse>>,
@@ -89,7 +89,8 @@ impl<'a> Traffic<'a> {
         self.keys.iter().position(|key| arguments.iter().any(|argument| argument == key.as_bytes()))
     }
 
-    /// Classifies a command that changes the key of a lock without comparing its token.
+    /// Returns how `command` changes a lock's key, if it does so without comparing the token.
+    /// Returns `None` for any other command, including scripts.
     fn tokenless_write(&self, command: &Command) -> Option<Write> {
         self.keys.iter().find_map(|key| Write::of(command, key))
     }

@@ -218,7 +218,10 @@ impl PlantedLock {
         Some(command)
     }
 
-    /// Records what the bug needs to know about `command` when the replies arrive.
+    /// Remembers an outgoing `command` if the bug needs it later, to tamper with the replies.
+    ///
+    /// Depending on the bug, this records the command as part of the latest attempt or extension,
+    /// notes the fence of a seal, or stops the lock's clock.
     fn note_command(&mut self, now: Instant, command: Command) {
         match (self.bug, command.op) {
             (

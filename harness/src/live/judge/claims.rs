@@ -106,7 +106,7 @@ impl<'a> HeldLock<'a> {
 
         match previous_expiry {
             None => Origin::Acquire,
-            // The previous lease may still have been valid.
+            // The extension may have succeeded before the previous lease ended, so it is not late.
             Some(expiry) if decided_at <= expiry + self.record.report_delay() => Origin::Extension,
             // The previous lease had ended, but a majority kept the key, so no other client can
             // have had the lock in between.
@@ -133,7 +133,8 @@ impl<'a> HeldLock<'a> {
     }
 
     /// Returns the earliest time at which the client may have stopped relying on the lock because
-    /// of a release, a kill or a reported loss. The expiry of the lease is not considered here.
+    /// of a release, a kill or a reported loss. Returns `None` if none of these happened, even if
+    /// the lease has expired.
     fn abandoned_at(&self) -> Option<Duration> {
         let mut ends: Vec<Duration> = Vec::new();
         ends.extend(self.hold.given_up);
@@ -141,8 +142,8 @@ impl<'a> HeldLock<'a> {
 
         if let Some(reported_at) = self.hold.lost {
             ends.push(self.loss_report_sent_at(reported_at));
-            // If an extension revealed the loss, the client may have known at any time during that
-            // extension.
+            // The client may have learned of the loss from a failed extension, at any time during
+            // that call. So stop counting the lock as held from the start of the extension.
             ends.extend(self.start_of_failed_extension(reported_at));
         }
         ends.into_iter().min()
@@ -162,7 +163,8 @@ impl<'a> HeldLock<'a> {
         earliest
     }
 
-    /// Returns `true` if the certain parts of all leases had ended by `time`.
+    /// Returns `true` if `Grant::certain_lease` had ended by `time`, for the acquire and for each
+    /// successful extension.
     fn has_expired_by(&self, time: Duration) -> bool {
         let Self { record, acquire, .. } = *self;
         self.grants().iter().all(|grant| grant.certain_lease(record, acquire.client).end <= time)

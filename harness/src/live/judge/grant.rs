@@ -38,7 +38,7 @@ impl Grant {
         }
     }
 
-    /// Returns `None` if the extension failed.
+    /// Returns the times of `extension`, or `None` if it failed.
     pub(super) fn of_extension(extension: &Extension) -> Option<Self> {
         Some(Self {
             requested_at: extension.asked,
@@ -48,8 +48,9 @@ impl Grant {
         })
     }
 
-    /// Returns the end of the lease, with its validity counted from the majority's reply if that
-    /// time is known. The client cannot have measured the validity any sooner.
+    /// Returns the earliest end of the lease: `majority_at` plus the reported validity. The client
+    /// cannot have measured the validity before a majority had replied. If `majority_at` is
+    /// unknown, returns `valid_until`.
     pub(super) fn earliest_end(self) -> Duration {
         let Some(majority_at) = self.majority_at else { return self.valid_until };
         let validity = self.valid_until.saturating_sub(self.reported_at);
@@ -63,7 +64,8 @@ impl Grant {
             return self.reported_at..self.earliest_end();
         }
 
-        // Without the time of the majority's reply, assume the maximum delay of the report.
+        // `majority_at` is unknown, so assume the worst: cut the longest possible delay of the
+        // report off the end of the lease.
         let max_delay = record.report_delay() + self.suspended_time(record, client);
         self.reported_at..self.valid_until.saturating_sub(max_delay)
     }

@@ -29,7 +29,8 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     let mut latest_by_key: HashMap<_, Kept> = HashMap::new();
     let mut reported = HashSet::new();
 
-    // The pieces of each key come in order of time.
+    // Join each piece with the previous piece of the same key, unless the key has changed in
+    // between. `record.kept` lists the pieces of each key in order of time.
     for piece in &record.kept {
         let key = (piece.node, piece.resource);
         let mut joined = piece.clone();
@@ -51,12 +52,14 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     }
 }
 
-/// Returns `true` if the key stayed the same in the gap between two of its pieces.
+/// Returns `true` if the key stayed the same between `previous` and `next`, two consecutive
+/// observations of it.
 fn is_continuation(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bool {
     previous.content == next.content && !may_be_renewed(record, previous, next)
 }
 
-/// Applies the rule for the kind of key that the node stored.
+/// Checks that the key in `kept` did not stay too long. Lock keys and reservations have separate
+/// rules.
 fn judge_key(record: &ScaledRecord<'_>, kept: &Kept) -> Option<Finding> {
     match kept.content {
         Content::Key { last, .. } => judge_lock_key(record, kept, last),
@@ -136,16 +139,17 @@ impl LockKey<'_> {
         }
 
         let deadline = self.cleanup_deadline();
-        // Allow for `report_delay`, because the harness learns a client's times only from its
-        // delayed reports.
+        // Extend the deadline by `report_delay`: the deadline is computed from the client's
+        // reports, which reach the harness with a delay.
         if self.last_seen_at <= deadline + self.record.report_delay() {
             return None;
         }
         Some(self.finding(Problem::KeyLeft, deadline))
     }
 
-    /// Returns the time from which the key is no longer needed: the client is done with it, no
-    /// fault can delay its deletion, and no further command restarts its ttl.
+    /// Returns the time from which the key is no longer needed. That is the latest of three times:
+    /// when the client was done with the acquire, when the faults ended, and when the node last ran
+    /// a command that may have restarted the key's ttl.
     fn unused_since(&self) -> Duration {
         self.completion.at.max(self.record.faults_ended_at()).max(self.last_command_at)
     }
@@ -252,7 +256,8 @@ fn may_be_renewed(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bo
     let gap = previous.during.end..next.during.start;
     let is_long_gap = gap.end > gap.start + record.report_delay();
 
-    // While the client waits, even a short gap may hide an attempt, and so a new reservation.
+    // Assume a renewal after a long gap, or if the client still had an acquire in progress. A
+    // waiting client can make another attempt, and get a new reservation, even in a short gap.
     is_long_gap || is_waiting_or_holding(record, client, previous.resource, gap.start)
 }
 
@@ -278,7 +283,8 @@ fn is_waiting_or_holding(
 #[derive(Clone, Copy)]
 struct Completion {
     at: Duration,
-    /// Whether the client was in a position to delete its keys. If not, they only have to expire.
+    /// Whether the client was able to delete its keys. If `false`, the keys may stay until they
+    /// expire.
     could_clean_up: bool,
 }
 
@@ -294,14 +300,15 @@ impl Completion {
         }
     }
 
-    /// Returns the completion that the client reported: that the acquire has failed, or the release
-    /// has returned.
+    /// Returns the completion that the client reported: the failure of the acquire, or the return
+    /// of the release. Returns `None` if it reported neither.
     fn reported(acquire: &Acquire) -> Option<Self> {
         match &acquire.end {
             End::Rejected { at, .. } => Some(Self { at: *at, could_clean_up: true }),
             End::Granted(hold) => {
                 let (released_at, is_confirmed) = hold.released?;
-                // A client need not send a release for a lock that it knows to be lost.
+                // Don't require a cleanup if the lock was reported lost: a client need not send a
+                // release to the nodes for such a lock.
                 let was_lost = hold.lost.is_some_and(|lost_at| lost_at <= released_at);
                 Some(Self { at: released_at, could_clean_up: is_confirmed && !was_lost })
             }
@@ -312,8 +319,8 @@ impl Completion {
 
 /// Returns the completion time for an acquire whose end the client never reported.
 ///
-/// By then its lock, if any, has expired, and the harness has stopped waiting for any call that
-/// hangs.
+/// For a granted lock, that is the end of its last lease, or the deadline of a hung extension or
+/// release if that is later. For any other acquire, it is the time at which the acquire ended.
 fn timed_out_at(acquire: &Acquire) -> Duration {
     let End::Granted(hold) = &acquire.end else { return acquire.ended_at() };
 

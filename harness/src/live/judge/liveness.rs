@@ -29,7 +29,8 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
 /// Whether a client reported the expiry of a lock in time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LossReport {
-    /// The client does not claim to report losses, or its hold ended before a report was due.
+    /// No report was required: the client does not claim to report losses, or it had stopped using
+    /// the lock before the deadline.
     NotRequired,
     InTime,
     LateOrMissing,
@@ -49,8 +50,8 @@ pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &H
         // The application kept using the lock, so the report was due by the deadline.
         Some(reported_at) if is_required && reported_at <= deadline => LossReport::InTime,
         _ if is_required => LossReport::LateOrMissing,
-        // The application had stopped using the lock before the deadline, perhaps because of this
-        // report. So count the report as in time.
+        // The application stopped using the lock before the deadline, perhaps because it got this
+        // report. So count a report that followed the expiry as in time.
         Some(reported_at) if reported_at > expiry => LossReport::InTime,
         _ => LossReport::NotRequired,
     }
@@ -62,7 +63,8 @@ pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &H
 pub(super) fn suspect_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
     let outage = record.outage.as_ref()?;
 
-    // Earlier stalls may have shortened the outage, by delaying its start.
+    // Add earlier stalls to the outage's length: they may have delayed its start, and so shortened
+    // it.
     let lost_time = record.long_stall_time(Duration::ZERO..outage.start);
     let intended_length = (lost_time + outage.end).saturating_sub(outage.start);
     if intended_length < min_outage_length(record) {
@@ -144,8 +146,8 @@ fn report_deadline(record: &ScaledRecord<'_>, client: usize, expiry: Duration) -
     deadline
 }
 
-/// Returns `true` if the hold lasted until `time`. A release, a hang, a kill or the end of the run
-/// ends it.
+/// Returns `true` if `client` was still using the lock at `time`. It stops when it begins a
+/// release, hangs in a call or is killed, and when the run ends.
 fn is_still_holding(record: &ScaledRecord<'_>, client: usize, hold: &Hold, time: Duration) -> bool {
     let hung_at = hold.hung.map(|(_operation, at)| at);
     let used_until = hold.given_up.or(hung_at);
@@ -210,17 +212,18 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
     })
 }
 
-/// Returns `true` if `key` may come from a *repair*: `grant` is an extension that this node
-/// rejected, and the holder then wrote the key again.
+/// Returns `true` if `key` may come from a *repair*. In a repair, a node that has lost the key
+/// rejects an extension (here `grant`), and the holder then writes the key to that node again.
 ///
-/// The holder is right not to count a repaired node until that node has accepted another extension,
-/// because a delayed repair can land after another client has held the lock.
+/// A repaired key does not make a loss report false. A delayed repair can land after another client
+/// has held the lock, so the holder is right to ignore the node until it has accepted another
+/// extension.
 fn may_be_repaired(record: &ScaledRecord<'_>, acquire: &Acquire, grant: Grant, key: &Kept) -> bool {
     let is_extension = grant.requested_at > acquire.asked;
 
-    // Look for a missing key both in the last observation before the extension and in the
-    // observations since. The key's state is unknown between the extension and the next poll, and
-    // the repair may come before that poll.
+    // Check whether the node lacked the key in the last observation before the extension, or in any
+    // observation since. The later observations alone are not enough: the repair may come before
+    // the first poll after the extension.
     let states = record.key_states(key.node).filter(|it| it.resource == acquire.resource);
     let (before, since): (Vec<_>, Vec<_>) = states
         .filter(|it| it.during.start <= key.during.start)
@@ -313,13 +316,15 @@ fn min_outage_length(record: &ScaledRecord<'_>) -> Duration {
     drain_time(record) + record.scale.of(HANG_TOLERANCE)
 }
 
-/// Returns how long a call may continue after a majority has replied. The call may wait for the
-/// other nodes until they time out, which usually takes less than this.
+/// Returns how long a call may continue after a majority has replied: a quarter of the ttl. The
+/// call may wait for the remaining nodes to time out, which usually happens sooner.
 fn drain_time(record: &ScaledRecord<'_>) -> Duration {
     record.ttl / 4
 }
 
-/// Finds a call that lasted the whole silence, provided that no other call ended meanwhile.
+/// Finds a call that was pending throughout the *silence*, the middle part of the outage (see
+/// `find_blocked_call`). Returns `None` if any call ended in the silence, which shows that the
+/// client has timeouts.
 fn find_call_spanning_silence(
     record: &ScaledRecord<'_>,
     outage: &Range<Duration>,
@@ -348,21 +353,24 @@ fn find_call_spanning_silence(
     })
 }
 
-/// Returns the time by which the harness has read all results that date from before the outage.
+/// Returns the start of the silence (see `find_blocked_call`). By that time, the harness has read
+/// the result of each call that got its majority before the outage.
 fn silence_start(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
     let drained_at = outage.start + drain_time(record);
     match stall_around(record, drained_at) {
-        // The results waited in the pipe until the harness ran again.
+        // During a stall, the harness reads no results from the clients' pipes. So start the
+        // silence only after the stall.
         Some(stall) => stall.end + record.report_delay(),
         None => drained_at,
     }
 }
 
-/// Returns when the nodes may have recovered, which is slightly before the harness recorded the
-/// outage's end.
+/// Returns the end of the silence (see `find_blocked_call`): the earliest time at which the nodes
+/// may have recovered. That is slightly before the recorded end of the outage.
 fn silence_end(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
     let end = match stall_around(record, outage.end) {
-        // The harness may have been about to record the outage's end when the stall began.
+        // The nodes may have recovered just before the stall, which then kept the harness from
+        // recording the outage's end. So end the silence before the stall.
         Some(stall) => stall.start,
         None => outage.end,
     };

@@ -12,14 +12,14 @@ use super::{Excuse, Finding, Found, Harm, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, Demand, End};
 
-/// The minimum number of failed extensions for a finding. A smaller number may all have timed out
-/// by chance.
+/// How many extensions must fail, with none succeeding, before the judge reports it. Fewer may all
+/// have timed out by chance.
 const MIN_FAILED_EXTENSIONS: usize = 3;
-/// The number of needless failures per successful call from which the successes count as mere luck.
-/// An acquire fails needlessly if its lock is free.
+/// If there are at least this many needless failures for each successful call, the successes count
+/// as luck, not as progress. An acquire fails needlessly if its lock is free.
 const FAILURES_PER_LUCKY_CALL: usize = 8;
-/// How many failures an acquire counts as if it waited at least half a ttl for a free lock, and
-/// still failed. It gets extra weight, because a waiting client makes few calls.
+/// An acquire that waits at least half a ttl for a free lock, and still fails, counts as this many
+/// failures. It gets extra weight because a waiting client makes few calls.
 const FAILURES_PER_VAIN_WAIT: usize = 3;
 
 /// Adds the findings of the progress rules to `findings`.
@@ -35,8 +35,8 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
         findings.extend(find_no_grant(record, window).map(found));
         findings.extend(find_failing_extensions(record, window).map(found));
 
-        // Look for lucky successes only if whole nodes have failed. Other faults may rightly keep
-        // one client from the lock, while the rest make progress.
+        // If the faults are failures of whole nodes, also warn when nearly all calls fail. Under
+        // other faults, one client may rightly fail all the time while the rest make progress.
         if record.has_failed_nodes {
             let luck = find_lucky_grants(record, window).or(find_lucky_extensions(record, window));
             findings.extend(luck.map(found).map(Found::only_suspected));
@@ -54,8 +54,9 @@ fn ran_smoothly(record: &ScaledRecord<'_>, window: &Range<Duration>) -> bool {
 /// Returns a finding if the machine stalled and most extensions failed. This is a looser form of
 /// `find_failing_extensions`.
 ///
-/// A stall can leave too few extensions for the strict rule, or let some succeed before the fault
-/// began. This finding does not count against the client, but makes the run inconclusive.
+/// Stalls can keep `find_failing_extensions` from reporting a real bug: too few extensions may be
+/// tried, or some may succeed before a delayed fault begins. This finding does not count against
+/// the client, but makes the run inconclusive.
 pub(super) fn suspect_failing_extensions(record: &ScaledRecord<'_>) -> Option<Finding> {
     let window = record.progress_window()?;
 
@@ -72,8 +73,8 @@ pub(super) fn suspect_failing_extensions(record: &ScaledRecord<'_>) -> Option<Fi
     None
 }
 
-/// Returns `true` if the progress window has no extension that succeeded, and too few failed ones
-/// to judge.
+/// Returns `true` if the progress window has too few extensions to judge: none succeeded, and fewer
+/// than `MIN_FAILED_EXTENSIONS` failed.
 pub(in crate::live) fn has_too_few_extensions(record: &ScaledRecord<'_>) -> bool {
     let Some(window) = record.progress_window() else { return false };
     let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
@@ -102,7 +103,8 @@ fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
     })
 }
 
-/// Checks that some lock was granted in the window, if any acquire had the chance.
+/// Checks that some lock was granted in `window`. The check applies only if some acquire had a free
+/// lock and enough time (see `could_have_succeeded`).
 fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let acquires = || record.acquires.iter().filter(|acquire| acquire.asked < window.end);
     let outcomes: Vec<&End> = acquires()
@@ -135,9 +137,9 @@ fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<
 /// Returns a finding if nearly all acquires failed during a node failure, although their lock was
 /// free.
 ///
-/// The kinds of the errors do not matter, because some clients report a contended lock as an error.
-/// The finding is only a warning, because keys that failed attempts have left can starve a correct
-/// client too.
+/// Errors of every kind count, because some clients report a contended lock as an error. The
+/// finding is only a warning: even a correct client can be starved by the leftover keys of failed
+/// attempts.
 fn find_lucky_grants(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let ended = || record.acquires.iter().filter(|acquire| window.contains(&acquire.ended_at()));
     let grants = ended().filter(|acquire| matches!(acquire.end, End::Granted(_))).count();
@@ -184,7 +186,8 @@ const fn is_luck(succeeded: usize, failed: usize) -> bool {
     succeeded > 0 && failed >= succeeded * FAILURES_PER_LUCKY_CALL
 }
 
-/// Returns `true` if no holder can have had the keys of this lock during `acquire`.
+/// Returns `true` if the lock was certainly free during `acquire`: each hold of it ended before
+/// `acquire` began, or was requested after `acquire` ended.
 fn was_free_during(record: &ScaledRecord<'_>, acquire: &Acquire) -> bool {
     let mut holds = record.holds().filter(|(holder, _)| holder.resource == acquire.resource);
     holds.all(|(holder, hold)| {
@@ -200,7 +203,8 @@ fn error_message(outcome: &End) -> Option<&str> {
 
 /// Returns `true` if `acquire` ran while its lock was free, with at least a ttl of the window left.
 ///
-/// Waiting for a holder is not a failure, and neither is a slow acquire that began late.
+/// Other acquires say nothing about progress: they either waited for a holder, or began too late in
+/// the window for a slow client to finish.
 fn could_have_succeeded(
     record: &ScaledRecord<'_>,
     acquire: &Acquire,
@@ -219,7 +223,8 @@ fn could_have_succeeded(
     ran_while_free && had_enough_time
 }
 
-/// Checks that some extension succeeded in the window, if enough were tried.
+/// Checks that some extension succeeded in `window`. The check applies only if at least
+/// `MIN_FAILED_EXTENSIONS` have failed.
 fn find_failing_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
     if succeeded == 0 && failed >= MIN_FAILED_EXTENSIONS {
@@ -334,7 +339,7 @@ mod tests {
             (1, 8, 400, true, None),
             // Another kind of fault may rightly keep one client from extending.
             (1, 8, 1, false, None),
-            // Without a success there is no luck, and the violation is the only finding.
+            // If no extension succeeds, the judge reports a violation, and no warning about luck.
             (0, 8, 1, true, Some(Blame::Violation)),
         ] {
             let acquires = (0..succeeded + failed).map(|index| {

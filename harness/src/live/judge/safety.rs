@@ -63,14 +63,17 @@ fn find_expired_grant(
 
 /// Returns `true` if a grant had no validity left, and the lock library must have known that.
 fn was_expired(record: &ScaledRecord<'_>, client: usize, grant: Grant) -> bool {
-    // Only the time at which a majority had replied can prove what the library knew.
+    // Don't judge a grant without `majority_at`. Only that time can prove that the validity had
+    // ended before the library returned.
     let Some(majority_at) = grant.majority_at else { return false };
     let has_no_validity = grant.valid_until <= grant.reported_at;
 
-    // If the majority replied sooner, the validity may have run out after the library returned.
+    // Require that the majority took a whole ttl to reply. After a quicker reply, the validity may
+    // have run out only after the library returned.
     let took_whole_ttl = majority_at >= grant.requested_at + record.ttl;
 
-    // The validity may also have run out while the client was paused or the machine stalled.
+    // Excuse the client if it was paused, or the machine stalled, for long after the majority's
+    // reply. The validity may have run out in that time.
     let long_suspension = record.ttl / 4;
     let suspension = record.suspended_time(client, majority_at..grant.reported_at);
 
@@ -83,7 +86,8 @@ fn violation(at: Duration, client: usize, broken: Broken) -> Finding {
     Finding { invariant, problem: Problem::Violated, at, client: Some(client), story }
 }
 
-/// A part of a claim that one node did not back.
+/// An interval within a claim in which one node did not back the holder: the node had no key, or
+/// another owner's key.
 struct Gap {
     node: usize,
     during: Range<Duration>,
@@ -115,13 +119,14 @@ fn find_missing_majority(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Option
     let Acquire { client, resource, .. } = *claim.acquire;
     let gaps = find_gaps(record, claim);
 
-    // The majority can only be lost at a moment when a gap begins.
+    // Check only the times at which a gap begins, because the majority can be lost at no other
+    // time.
     let mut gap_starts: Vec<_> = gaps.iter().map(|gap| gap.during.start).collect();
     gap_starts.sort_unstable();
 
     for at in gap_starts {
-        // The majority has to stay lost for this span. A shorter overlap of gaps may be a
-        // measurement error.
+        // Count only the gaps that last for `SHORTEST` from `at` on. A shorter overlap of gaps may
+        // be a measurement error.
         let span = at..at + SHORTEST;
         let mut nodes = Vec::new();
         for node in 0..record.nodes {
@@ -137,7 +142,8 @@ fn find_missing_majority(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Option
     None
 }
 
-/// Returns the gaps of all nodes, from what they stored under the lock's key during `claim`.
+/// Returns the intervals within `claim` in which a node was seen without the lock's key, or with
+/// another owner's key.
 fn find_gaps(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Vec<Gap> {
     let mut gaps = Vec::new();
     for kept in record.kept.iter().filter(|kept| kept.resource == claim.acquire.resource) {
@@ -160,10 +166,11 @@ fn classify(record: &ScaledRecord<'_>, kept: &Kept, holder: usize) -> Backing {
     match kept.content {
         // The holder has the vote, whichever of its acquires set the key.
         Content::Key { client, .. } if client == holder => Backing::Backs,
-        // No client can get the vote: the node grants no locks for a while after a restart.
+        // Count the node as backing the holder, because no rival can get its vote: it grants no
+        // locks for a while after a restart.
         Content::Withheld => Backing::Backs,
-        // No client can get the vote: a fault has brought back an old key, which blocks the node
-        // without giving its vote to a rival's acquire.
+        // Count the node as backing the holder here too. A fault has brought back an old key, which
+        // keeps any rival from getting the node's vote.
         Content::Key { .. } if is_restored(record, kept) => Backing::Backs,
         // The vote went to another owner: a rival, the next waiter, or another program.
         Content::Key { .. } | Content::Reserved { .. } | Content::Foreign => Backing::OtherKey,
@@ -175,8 +182,9 @@ fn classify(record: &ScaledRecord<'_>, kept: &Kept, holder: usize) -> Backing {
 /// Returns `true` if this is an old key that a fault has brought back, as by a restart with stale
 /// data.
 ///
-/// The record names only the nodes on which that can happen, not the keys. But a key that a client
-/// sets is seen right after its command, so a key that appears much later has come from the fault.
+/// The record lists the nodes on which a fault can restore keys, but not the keys themselves. So go
+/// by time: a poll sees a client's key right after the command that sets it. A key that appears
+/// much later than its last command was restored.
 fn is_restored(record: &ScaledRecord<'_>, kept: &Kept) -> bool {
     let Content::Key { last, .. } = kept.content else { return false };
     let time_since_last_command = kept.during.start.saturating_sub(last);
@@ -187,10 +195,11 @@ fn is_restored(record: &ScaledRecord<'_>, kept: &Kept) -> bool {
 
 /// An event in the history of one lock.
 enum Step<'a> {
-    /// A client began an acquire that later succeeded. Its fence has to exceed all earlier ones.
+    /// A client began an acquire that later succeeded. Its fencing token has to exceed all tokens
+    /// that were granted before this step.
     Requested(&'a Acquire),
     Granted(&'a Acquire, &'a Hold),
-    /// An extension began a new claim, after a gap.
+    /// An extension succeeded after a gap in the holder's leases, and so began a new claim.
     Extended(&'a Claim<'a>),
     /// A client read or wrote the resource that the lock protects.
     Accessed(&'a Event),
@@ -215,16 +224,17 @@ fn replay_lock(record: &ScaledRecord<'_>, resource: usize, claims: &[Claim<'_>])
                 checker.ask(at, acquire.client);
             }
             Step::Granted(acquire, hold) => {
-                // If the hold was too short to have a claim, use an expired lease, so that its
-                // fence is still judged.
+                // A very short hold has no claim. Give the checker an expired lease in that case,
+                // so that it still checks the fencing token.
                 let lease = initial_claim(claims, acquire).map_or_else(expired_lease, to_lease);
                 for broken in checker.grant(at, acquire.client, hold.fence, lease) {
                     findings.push(violation(at, acquire.client, broken));
                 }
             }
             Step::Extended(claim) => {
-                // Report a late extension only if the keys show their owners. Otherwise the
-                // client's own keys may still have existed, and the extension would be correct.
+                // Report a late extension only if the harness knows who owns each key. Without that
+                // knowledge, it cannot rule out that the client's keys still existed, which would
+                // make the extension correct.
                 if claim.origin == Origin::LateExtension && record.knows_owners {
                     findings.push(late_extension(claim.acquire, at));
                 }

@@ -23,7 +23,8 @@ pub(super) struct WallClock {
 }
 
 impl WallClock {
-    /// Creates a clock that shows true time. It never drifts, so any `since` will do.
+    /// Creates a clock that shows true time. `since` is arbitrary, because it only matters for a
+    /// clock that drifts.
     pub(super) fn accurate() -> Self {
         Self { since: SystemTime::UNIX_EPOCH, ahead_us: 0, rate_ppm: 0 }
     }
@@ -52,9 +53,9 @@ impl WallClock {
     /// `+1.500000 x2.000000`.
     pub(super) fn write(&self, folder: &Path, start: SystemTime) -> io::Result<()> {
         let now = SystemTime::now();
-        // libfaketime applies the speed from `start` on, so the offset has to cancel that drift. To
-        // double the speed of an accurate clock 10 s after `start`, for example, the offset is
-        // -10 s.
+        // Subtract the drift since `start` from the offset. libfaketime applies the new speed as if
+        // it had been in effect since `start`. For example, to double the speed of an accurate
+        // clock 10 s after `start`, the offset has to be -10 s.
         let offset_us = self.ahead_us_at(now).saturating_sub(drift_us(start, now, self.rate_ppm));
 
         let sign = if offset_us < 0 { '-' } else { '+' };
@@ -84,8 +85,8 @@ fn drift_us(since: SystemTime, now: SystemTime, rate_ppm: i32) -> i64 {
     i64::try_from(drift / i128::from(MILLION)).unwrap_or(i64::MAX)
 }
 
-/// Returns the environment of a server whose wall clock follows `file`, if this machine has
-/// libfaketime.
+/// Returns the environment variables that make a server's wall clock follow `file`. Returns `None`
+/// if libfaketime is not installed.
 pub fn clock_environment(file: &Path) -> Option<[(&'static str, String); 4]> {
     Some(environment(&preload()?, file))
 }

@@ -16,8 +16,8 @@ use crate::live::{PATIENCE, POLL_INTERVAL};
 /// that a hung command fails with its own error before a surrounding wait times out.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many times [`evict`](trait.Node.html#method.evict) may lower the limit. It takes a few steps
-/// to evict one key, and a node has few keys.
+/// How many times [`evict`](trait.Node.html#method.evict) may lower `maxmemory` before it fails.
+/// Evicting one key takes a few such steps, and a node has few keys.
 const MAX_EVICTION_STEPS: usize = 200;
 
 /// The database number that stands for the database in the node's URL.
@@ -130,9 +130,9 @@ impl dyn Node + '_ {
         }
         self.wait_for_rewrite()?;
 
-        // Save the settings only after the rewrite, instead of using `set_config`. `remember` also
-        // records the length of the append-only file for simulated power losses, so the file has to
-        // be complete.
+        // Call `remember` only after the rewrite, instead of using `set_config`. `remember` records
+        // the current length of the append-only file as the part that survives a simulated power
+        // loss, so the file has to be complete.
         for (name, value) in fsync.settings() {
             self.remember(name, value);
         }
@@ -164,7 +164,7 @@ impl dyn Node + '_ {
         self.set_config("maxmemory-policy", policy)?;
 
         let lowered = self.lower_limit_until_evicted(database, keys);
-        // Restore the defaults of Redis, even if the eviction failed.
+        // Restore Redis's defaults for `maxmemory` and its policy, even if the eviction failed.
         self.limit_memory(None, Eviction::Refuse)?;
         lowered?;
 
@@ -227,12 +227,13 @@ impl dyn Node + '_ {
             }
 
             let used = self.statistic("memory", "used_memory")?;
-            // Keep the limit above 0, which to Redis would mean no limit.
+            // Keep `maxmemory` above 0, which to Redis would mean no limit.
             let limit = used.saturating_sub(step_bytes).max(1);
             self.set_config("maxmemory", &limit.to_string())?;
 
-            // The memory use of connections varies, so a limit just below the last reading may be
-            // met without an eviction. Double the step until a key is evicted.
+            // Double the step until a key is evicted, and then start again at 1 byte. The memory
+            // use of connections varies, so a `maxmemory` just below the last `used_memory` may
+            // evict nothing.
             let evicted = self.eviction_count()?;
             step_bytes = if evicted == evicted_before { step_bytes.saturating_mul(2) } else { 1 };
             evicted_before = evicted;

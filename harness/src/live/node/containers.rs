@@ -49,7 +49,7 @@ const CONTAINER_PORT: u16 = 6379;
 /// How much of a container's id `docker ps` shows.
 const SHORT_ID_LENGTH: usize = 12;
 
-/// The label in which an image with libfaketime gives the value for `LD_PRELOAD`.
+/// The name of the image label that declares libfaketime. Its value is used as `LD_PRELOAD`.
 const PRELOAD_LABEL: &str = "redlatch.preload";
 
 /// The timeout for Docker calls. A container starts in 0.5 s, but much later on a busy engine.
@@ -228,10 +228,10 @@ impl ContainerNode {
         NodeError::failed(&self.name, action, why)
     }
 
-    /// Replaces the start time that `Home::prepare` has assumed with the start time that Docker
-    /// reports.
+    /// Sets `Home::started` to the container's start time, as Docker reports it.
     ///
-    /// A container starts noticeably later, and libfaketime counts drift from the real start.
+    /// `Home::prepare` has set it to the time of that call, but a container starts noticeably
+    /// later. libfaketime counts drift from the real start.
     fn record_start_time(&self, state: &mut State) -> Result<(), NodeError> {
         if let Some(started) = self.container.start_time()? {
             state.home.started = started;
@@ -262,7 +262,8 @@ impl ContainerNode {
         Ok(())
     }
 
-    /// Fails while the container is running. `wait_for` returns that error only after `PATIENCE`.
+    /// Returns an error if the container is still running. The message mentions `PATIENCE`, because
+    /// `wait_for` retries this check for that long before it passes the error on.
     fn check_exited(&self) -> Result<(), NodeError> {
         if self.container.is_running()? {
             return Err(self.error("end", format!("it is still there after {PATIENCE:?}")));
@@ -392,8 +393,8 @@ struct Container {
     node_name: String,
     id: String,
     engine: Engine,
-    /// The handle of testcontainers, which only `remove` and `quote_output` need. Each of them
-    /// takes the handle out, because a call on the engine's thread has to own its data.
+    /// The testcontainers handle, which only `remove` and `quote_output` need. It is `None` while
+    /// one of them has moved it to the engine's thread, where a call has to own its data.
     /// `quote_output` puts it back.
     handle: Mutex<Option<ContainerAsync<GenericImage>>>,
 }
@@ -405,7 +406,8 @@ impl Container {
         engine: &Engine,
         request: ContainerRequest<GenericImage>,
     ) -> Result<Self, NodeError> {
-        // testcontainers has its own Docker client, so it needs only the engine's thread.
+        // Ignore the Docker client that `call` passes in: testcontainers has its own, and needs
+        // only the engine's thread.
         let started = engine.call(|_| request.start());
         let handle =
             started.map_err(|why| NodeError::failed(node_name, "start a container", why))?;
@@ -481,7 +483,8 @@ impl Container {
         }
     }
 
-    /// Quotes the end of the server's output, for an error. Empty if the engine is unresponsive.
+    /// Quotes the end of the server's output, for an error message. Returns an empty string if the
+    /// engine is unresponsive.
     fn quote_output(&self) -> String {
         let taken = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(handle) = taken else { return String::new() };
@@ -571,7 +574,7 @@ struct Image {
     preload: Option<String>,
 }
 
-/// The engine, and the thread that runs the calls to its API.
+/// A client for the Docker engine, and the thread that runs its API calls.
 ///
 /// The Docker client is async, but the methods of a node block. So the container backend runs its
 /// calls on a `Host`, a background thread with a Tokio runtime.
@@ -610,7 +613,8 @@ impl Engine {
 
     /// Removes the containers that killed harness processes have left behind.
     fn remove_abandoned(&self) -> Result<(), String> {
-        // Each container of the harness has this label, which names its owner's temporary folder.
+        // List the containers with the harness's label. Its value names the temporary folder of the
+        // process that created the container.
         let filters = [("label", vec![workspace::LABEL])].into();
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let containers =
@@ -684,7 +688,8 @@ fn flatten_timeout<T>(result: io::Result<Result<T, String>>) -> Result<T, String
 
 /// Splits `redis:8` into `redis` and `8`. The tag defaults to `latest`.
 ///
-/// testcontainers joins the two with a colon, so `redis@sha256:ab` becomes `redis@sha256` and `ab`.
+/// A digest is split at its colon too: `redis@sha256:ab` becomes `redis@sha256` and `ab`. That
+/// works because testcontainers joins name and tag with a colon again.
 fn name_and_tag(image: &str) -> (String, String) {
     // Drop the tag from `redis:8@sha256:ab`: Docker ignores it, and stores the image without it.
     if let Some((tagged, digest)) = image.split_once('@')

@@ -19,7 +19,7 @@ use super::{Fsync, Keep};
 /// The name of the configuration file in the server's folder.
 pub(super) const CONFIGURATION: &str = "redis.conf";
 
-/// With `everysec`, Redis syncs once a second, so older writes are on disk.
+/// How often Redis syncs with `appendfsync everysec`. Writes older than this are on disk.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The files of one server, across restarts.
@@ -67,13 +67,15 @@ impl Home {
     /// Saves a setting that was changed in a running server, for its next start.
     pub(super) fn remember(&mut self, name: &str, value: &str) {
         self.settings.insert(name.to_owned(), value.to_owned());
-        // The new policy puts only later writes at risk, so count the earlier writes as synced.
+        // When the fsync policy changes, count the AOF so far as synced. The new policy puts only
+        // later writes at risk.
         if name == "appendfsync" || name == "appendonly" {
             self.baseline_bytes = self.append_only_bytes();
         }
     }
 
-    /// Records when the server stopped, which decides the writes that a power loss drops.
+    /// Records when the server stopped. A simulated power loss uses that time to decide which
+    /// writes to drop.
     pub(super) fn record_stop(&mut self) {
         self.stopped_at = Some(self.clock.time_at(SystemTime::now()));
     }
@@ -140,8 +142,8 @@ impl Home {
         file.map_or(0, |file| file.len())
     }
 
-    /// Truncates the writes that were not synced. Killing the process does not lose them, because
-    /// they are in the kernel's page cache.
+    /// Simulates a power loss, by cutting the unsynced writes off the AOF. Killing the process
+    /// alone does not lose them, because they are in the kernel's page cache.
     fn lose_power(&mut self) -> io::Result<()> {
         let Some(file) = self.append_only_file() else { return Ok(()) };
 
@@ -151,14 +153,16 @@ impl Home {
                 let first_lost_second = self.first_unsynced_second();
                 synced_bytes(&fs::read(&file)?, first_lost_second)
             }
-            // With `no`, assume the worst: the kernel has not flushed any write since the baseline.
+            // With `appendfsync no`, assume the worst: the kernel has flushed no write since the
+            // server started or the policy changed.
             _ => self.baseline_bytes,
         };
 
         File::options().write(true).open(file)?.set_len(kept_bytes)
     }
 
-    /// Returns the Unix time from which `everysec` may not have synced the server's writes.
+    /// Returns the first second, in Unix time, whose writes may be unsynced under
+    /// `appendfsync everysec`.
     ///
     /// The AOF's timestamps are whole seconds. A server that stopped at 102.4 s had synced at
     /// 101.4 s or later, so it loses the writes from second 101 on.
@@ -183,7 +187,8 @@ impl Fsync {
     }
 }
 
-/// Returns 3 for `appendonly.aof.3.incr.aof`, and `None` for the other kinds of files beside it.
+/// Returns the number in the name of an incremental AOF file, such as 3 for
+/// `appendonly.aof.3.incr.aof`. Returns `None` for any other kind of file.
 fn sequence_number(file: &Path) -> Option<u32> {
     let name = file.file_name()?.to_str()?;
     let stem = name.strip_suffix(".incr.aof")?;

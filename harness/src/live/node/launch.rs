@@ -62,7 +62,8 @@ fn cannot_run(program: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot run {program} ({error}); {advice}"))
 }
 
-/// Returns the end of a server's output, to quote in an error, with advice if it is too old.
+/// Returns the end of a server's output, to quote in an error. Appends `TOO_OLD` if the output
+/// shows that the server's version is too old.
 pub(super) fn last_lines(output: &[u8]) -> String {
     let output = hide_secrets(&String::from_utf8_lossy(output));
     let lines: Vec<_> = output.lines().collect();

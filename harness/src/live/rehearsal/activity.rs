@@ -14,7 +14,8 @@ use super::{ONLY_CLIENT, Rehearsal};
 use crate::live::proxy::{Command, Fault, Match};
 use crate::plan::Target;
 
-/// How many of the latest locks are searched for a holder.
+/// The maximum length of `Activity::latest_locks`. Faults look for a held lock only among these
+/// most recently used locks.
 const MAX_LATEST_LOCKS: usize = 6;
 
 // The timeline has limited room, so more important kinds of key have higher limits.
@@ -38,7 +39,8 @@ pub(super) struct Key {
 pub(super) struct Activity {
     /// For each node, whether it got a command.
     used_nodes: Vec<bool>,
-    /// The keys in the timeline: the first possible locks, and the first targets of faults.
+    /// The keys that the report's timeline shows: the first locks and possible locks that the
+    /// program used, and the first locks that faults were aimed at.
     pub(super) timeline_keys: Vec<Key>,
     /// The keys of the latest locks, the latest first.
     pub(super) latest_locks: VecDeque<Key>,
@@ -114,7 +116,8 @@ impl Activity {
         true
     }
 
-    /// Adds a command to the summary.
+    /// Records that the program has used `node`. If `command` writes a lock or a possible lock,
+    /// also records that key.
     fn record(&mut self, node: usize, database: u32, command: &Command) {
         self.used_nodes[node] = true;
 
@@ -125,8 +128,8 @@ impl Activity {
         if self.roles().is_lock(&key.name) {
             self.record_lock(key);
         } else if self.timeline_keys.len() < TIMELINE_LIMIT_FOR_CANDIDATES {
-            // Poll this possible lock too: a lock that overwrites its key looks like a cache until
-            // its first release.
+            // Add the key to the timeline, although it is not yet known to be a lock. A lock that
+            // is acquired by overwriting its key looks like a cache until its first release.
             self.add_to_timeline(&key);
         }
     }

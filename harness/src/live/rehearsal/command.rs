@@ -47,8 +47,8 @@ pub struct Task<'a> {
     /// Patterns for the keys of locks. Without patterns, locks are detected from the commands.
     pub locks: &'a [String],
     pub timeout: Duration,
-    /// Whether an outage begins with the first lock command. Otherwise it begins with the
-    /// handshake, and may be over before the program locks.
+    /// Whether an outage begins with the program's first lock command. If `false`, it begins with
+    /// the handshake, and may be over before the program tries to lock.
     pub outage_waits_for_lock: bool,
     /// A flag that stops the program when it is set.
     pub is_cancelled: &'a AtomicBool,
@@ -80,7 +80,8 @@ pub struct Rehearsed {
     pub overlap: Option<String>,
     /// Whether only the lock's own code can have caused the overlap.
     pub is_lock_bug: bool,
-    /// Sentences on why an overlap may have gone unnoticed.
+    /// Explains why two holders may have gone unnoticed. `None` if the harness knows of no such
+    /// reason.
     pub blind_spot: Option<String>,
     /// The end of the program's output, as plain text without secrets.
     pub output: String,
@@ -309,8 +310,8 @@ impl FinishedRun<'_> {
         })
     }
 
-    /// Returns the time after which two holders do not prove a bug, because a lock may have been
-    /// destroyed.
+    /// Returns the time from which a lock may have been destroyed, so that two holders no longer
+    /// prove a bug. Returns `None` if no fault that can destroy a lock was injected.
     fn overlaps_excused_since(&self, log: &Log) -> Option<Duration> {
         // Excuse all overlaps if the log is incomplete: it may lack a command that deleted a lock,
         // at any time.
@@ -339,7 +340,8 @@ impl FinishedRun<'_> {
     /// have hit.
     fn has_missed_likeliest_locks(&self, roles: &Roles) -> bool {
         let hit_keys = &self.rounds.log.hit_keys;
-        // Evidence that a key is a lock is ordered by strength, and `None` is the weakest.
+        // Compare the best evidence among the keys that were hit with the best evidence among all
+        // locks. `None` (no confirmed lock) compares as weaker than any evidence.
         let strongest_hit = roles.strongest_evidence(hit_keys);
         let strongest_overall = roles.strongest_evidence(&roles.locks());
         !hit_keys.is_empty() && strongest_hit < strongest_overall

@@ -23,8 +23,8 @@ use crate::live::{POLL_INTERVAL, inject};
 use crate::plan::{FaultKind, Keep, Target};
 
 const MICROS_PER_MILLI: i64 = 1_000;
-/// A clock jump is lengthened by this many times the lock's remaining ttl. A factor of 1 would not
-/// be enough if the lock is being renewed right now.
+/// A clock jump is lengthened by this many times the lock's remaining ttl, so that the key expires.
+/// A factor of 1 would not be enough: a renewal may raise the ttl between the reading and the jump.
 const JUMP_TTLS: i64 = 2;
 /// How long to wait for the first node to store a lock that a majority has already granted.
 const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -153,8 +153,11 @@ impl Rehearsal {
         })
     }
 
-    /// Returns the first key from `with_keys`, if the first node has it. A grant needs only a
-    /// majority, so this node may get the key a little later.
+    /// Waits until the first node has the first key from `with_keys`, and returns that key. Returns
+    /// `None` if no key was given, or it does not appear within `SLOW_NODE_TIMEOUT`.
+    ///
+    /// The wait is needed because a grant takes only a majority, so the first node may store the
+    /// key a little later.
     fn held_key(&self) -> Result<Option<&str>, RunError> {
         let Some(key) = self.keys.first() else { return Ok(None) };
 
@@ -168,7 +171,8 @@ impl Rehearsal {
         Ok(Some(key))
     }
 
-    /// Makes clocks jump beyond the expiry of `key`. The plan does not know the user's ttl.
+    /// Lengthens each clock jump in `plan`, so that it makes `key` expire. The planned jump may be
+    /// too short, because the plan does not know the user's ttl.
     fn lengthen_clock_jumps(&self, plan: &mut Plan, key: &str) -> Result<(), RunError> {
         let left_ms: i64 = self.nodes[0].query(&["PTTL", key])?;
         for fault in &mut plan.faults {
@@ -194,8 +198,8 @@ impl Rehearsal {
         Ok(())
     }
 
-    /// Returns `true` if the client may have used a lock after `since`. An incomplete log cannot
-    /// rule that out.
+    /// Returns `true` if the client may have used a lock after `since`. Also returns `true` if the
+    /// log is incomplete, because it may have missed a lock command.
     fn may_have_locked_since(&self, since: Duration) -> bool {
         let log = self.log();
         let mut recent = log.commands.iter().filter(|logged| logged.seen >= since);
@@ -203,7 +207,8 @@ impl Rehearsal {
     }
 }
 
-/// Rejects a crash that loses only the latest writes. The held lock may already be on disk.
+/// Rejects a plan with a crash that loses only unsynced writes. The lock that the caller holds may
+/// already be on disk, and would survive such a crash.
 fn reject_restart_from_disk(plan: &Plan) -> Result<(), RunError> {
     if plan.has(FaultKind::Crash { keep: Keep::Synced }) {
         let why = "this fault has to begin before the lock is taken: use `restart-without-data`";

@@ -8,7 +8,8 @@ use std::collections::{HashMap, HashSet};
 
 use crate::live::proxy::Command;
 
-/// Redlatch keeps its records under this name, after any prefix of the client.
+/// Part of the name of each of Redlatch's bookkeeping keys. It follows the client's key prefix, if
+/// there is one.
 const REDLATCH_RECORDS: &str = "redlatch:";
 /// The minimum length of a token. Shorter arguments are options, such as `NX`.
 const MIN_TOKEN_BYTES: usize = 3;
@@ -37,7 +38,7 @@ pub(super) enum Role {
     /// Writes the key only if it is free.
     Takes,
     /// May acquire a lock, but only a later release can confirm that. For example, a semaphore and
-    /// a sliding-window rate limiter both store a token.
+    /// a sliding-window rate limiter both store a token, but only the semaphore releases it.
     MayTake,
     /// Deletes the key, or an entry in it.
     Removes,
@@ -60,7 +61,8 @@ impl Role {
         // In `SET key value NX`, the options follow the value.
         let values = Arguments::of(command).values;
         let has_nx = values.iter().skip(1).any(|option| option.eq_ignore_ascii_case(b"NX"));
-        // These values are not tokens: `0` initializes a counter, and a document fills a cache.
+        // Don't take the command for an acquire if its value is plain data: `0` initializes a
+        // counter, and a document fills a cache.
         let is_data = values.first().is_none_or(|value| value == b"0" || is_document(value));
 
         match command.name().as_str() {
@@ -102,8 +104,8 @@ impl Scripts {
         let text = if command.is("EVAL") {
             command.arg(1)
         } else if command.is("SCRIPT") {
-            // Don't check for `LOAD`: other subcommands only add a harmless entry, whose SHA no
-            // call uses.
+            // Treat every `SCRIPT` subcommand as `SCRIPT LOAD`. Any other subcommand only adds an
+            // entry that no call will look up.
             command.arg(2)
         } else {
             return;
@@ -150,9 +152,9 @@ impl Script {
             return false;
         }
 
-        // If the call has a token, any conditional write suggests a lock, and a counter beside
-        // `SET NX` just numbers the grants. Without a token, require `SET NX` and no counter: a
-        // script with both is a rate limiter.
+        // With a token among the arguments, any conditional write suggests a lock. A script with
+        // `SET NX` may then also increment a counter, to number its grants. Without a token,
+        // require `SET NX` and no counter: a script that has both is a rate limiter.
         if values.iter().any(|value| is_token(value)) {
             self.sets_if_free() || self.checks_and_sets() || self.checks_hash_field()
         } else {
@@ -160,17 +162,18 @@ impl Script {
         }
     }
 
-    /// The usual lock: `SET key token NX`.
+    /// Detects the usual acquire: `SET key token NX`.
     fn sets_if_free(&self) -> bool {
         self.sets() && self.mentions_any(&["nx", "setnx"])
     }
 
-    /// The usual lock in two steps: `EXISTS key`, and then `SET key token`.
+    /// Detects an acquire in two steps: `EXISTS key` or `GET key`, and then `SET key token`.
     fn checks_and_sets(&self) -> bool {
         self.sets() && self.mentions_any(&["get", "exists"]) && !self.counts()
     }
 
-    /// A reentrant lock: `HEXISTS key token`, and then `HINCRBY key token 1`.
+    /// Detects the acquire of a reentrant lock: `HEXISTS key token`, and then
+    /// `HINCRBY key token 1`.
     fn checks_hash_field(&self) -> bool {
         self.mentions_any(&["hexists", "hsetnx"])
     }
@@ -181,7 +184,8 @@ impl Script {
         self.mentions_any(&["del", "unlink", "hdel", "zrem"]) && !self.mentions_any(&["zadd"])
     }
 
-    /// Detects the script of a job queue, which may also set keys with a ttl and a token.
+    /// Detects the script of a job queue. Such a script may also set keys with a ttl and a token,
+    /// and must not be mistaken for an acquire.
     fn uses_queue(&self) -> bool {
         self.mentions_any(&["xadd", "lpush", "rpush", "rpoplpush", "lmove", "srem"])
     }

@@ -107,7 +107,8 @@ impl<'a> Holders<'a> {
         let mut names = HashMap::new();
         for token in collect_tokens(keys, sightings, log) {
             let worker = holders.idle_worker(token.connection(), token.first_seen());
-            // Even a token that never held the lock needs a name, for the events of its keys.
+            // Name every token, even one that never held the lock: `add_key_events` shows it as the
+            // owner of the keys in which it was seen.
             let name = holders.next_token_name(worker);
             names.insert((token.stored.key_index, token.stored.value), name);
 
@@ -134,7 +135,8 @@ impl<'a> Holders<'a> {
 
     /// Returns the first overlap that proves a bug in the lock, or else the first of any kind.
     ///
-    /// From the time `excused_since` on, a fault may have destroyed locks.
+    /// An overlap that begins at or after `excused_since` is blamed on a fault, which may have
+    /// destroyed the lock. `None` means that no fault excuses an overlap.
     pub(super) fn find_overlap(
         &self,
         keys: &[String],
@@ -165,7 +167,8 @@ impl<'a> Holders<'a> {
         first_excused
     }
 
-    /// Adds an event for each change of a key. `names` has the tokens by key index and value.
+    /// Adds an event for each change of a key. `names` maps a key's index and a value of that key
+    /// to the token's name in the report.
     fn add_key_events(
         &mut self,
         sightings: &[Sighting],
@@ -189,7 +192,8 @@ impl<'a> Holders<'a> {
         }
     }
 
-    /// Adds the acquire, the grant and, unless the lock has expired, the release.
+    /// Adds the events of `hold`: the acquire, the grant and, unless the lock expired first, the
+    /// release.
     fn add_hold_events(&mut self, hold: &Hold<'_>, name: TokenName) {
         let client = client_of(hold.worker);
         let resource = history_index(hold.token.stored.key_index);
@@ -213,9 +217,11 @@ impl<'a> Holders<'a> {
         TokenName { client: history_index(worker), acquire, attempt: 1 }
     }
 
-    /// Returns the index of a worker that holds no lock at that time. It prefers a worker with this
-    /// connection. Otherwise it adds a worker or, once there are `MAX_WORKERS`, takes any idle
-    /// worker.
+    /// Chooses the worker for a token that `connection` sent, and returns its index. The worker
+    /// must be idle, which means that it holds no lock at the time `at`.
+    ///
+    /// An idle worker with the same connection is preferred. Failing that, a new worker is added.
+    /// Once there are `MAX_WORKERS`, any idle worker is reused before another is added.
     fn idle_worker(&mut self, connection: Option<Connection>, at: Duration) -> usize {
         let is_idle = |worker: &Worker| worker.busy_until <= at;
         let same_connection = self
@@ -244,8 +250,9 @@ impl<'a> Holders<'a> {
 impl Hold<'_> {
     /// Returns `true` if `later` began during this hold, although the two exclude each other.
     ///
-    /// Holds do not exclude each other if the later value includes this token, as with readers that
-    /// share a lock. For the same reason, a hold never conflicts with itself.
+    /// Two holds may overlap if the later value still contains this hold's token, as with readers
+    /// that share a lock. Every value contains its own token, so a hold never conflicts with
+    /// itself.
     fn conflicts_with(&self, later: &Self) -> bool {
         self.token.stored.key_index == later.token.stored.key_index
             && self.time.contains(&later.time.start)
@@ -310,8 +317,9 @@ impl Token<'_> {
         self.stored.appearances[0].at
     }
 
-    /// Returns the lowest connection that sent the token. Taking the lowest yields the same
-    /// connection for all tokens of one client.
+    /// Returns the connection that identifies the token's sender, or `None` if no command contains
+    /// the token. A client sends it to several nodes, so take the lowest node and connection
+    /// number, which are the same for all tokens of one client.
     fn connection(&self) -> Option<Connection> {
         let commands = self.commands.iter();
         commands.map(|logged| Connection { node: logged.node, number: logged.connection }).min()
@@ -324,9 +332,11 @@ impl Token<'_> {
             || hash_entries(self.stored.value).any(|entry| entry == earlier.argument)
     }
 
-    /// Returns when so many keys have expired that the token has no majority. A single node that
-    /// got the acquire late does not prolong the lock: keys that expire at 10, 11 and 50 s yield 11
-    /// s.
+    /// Returns when the token stops having a majority because its keys expire. Returns `None` if it
+    /// has a ttl on fewer than `majority` nodes.
+    ///
+    /// A single node that got the acquire late does not prolong the lock. For example, if the keys
+    /// on three nodes expire at 10, 11 and 50 s, the result is 11 s.
     fn majority_expiry(&self, majority: usize) -> Option<Duration> {
         let mut expiries: Vec<_> = self.stored.expiries.values().copied().collect();
         expiries.sort_unstable();
@@ -336,8 +346,8 @@ impl Token<'_> {
     /// Returns when the lock was held with this token, or `None` if it never certainly was.
     ///
     /// A hold begins when a majority has the token. Its end has to be guessed, since a release can
-    /// be any script. So that no correct program is blamed for two holders, the earliest of these
-    /// counts:
+    /// be any script. To avoid blaming a correct program for two holders, the hold ends at the
+    /// earliest of these events:
     ///
     /// - The token expires.
     /// - The holder sends a command, during which the token vanishes from a node.
@@ -359,7 +369,8 @@ impl Token<'_> {
         if granted_at < end { Some(granted_at..end) } else { None }
     }
 
-    /// Returns when the holder first sent a command during which the token vanished from a node.
+    /// Returns when the holder sent its likely release: the first command, other than the acquire,
+    /// during which the token vanished from a node.
     ///
     /// This finds a release even if it is not the holder's last command. For example, an `EVAL`
     /// with the script's source may follow, for a node that has not cached the script.
@@ -370,7 +381,8 @@ impl Token<'_> {
         Some(removing.seen)
     }
 
-    /// Returns when the holder sent its last command, provided that it followed the grant.
+    /// Returns when the holder sent its last command with this token. Returns `None` if that
+    /// command is the acquire, or was not sent after `granted_at`.
     fn last_command_after(&self, granted_at: Duration) -> Option<Duration> {
         let last = &self.commands.last()?.command;
         if self.is_acquire(last) {
@@ -384,7 +396,8 @@ impl Token<'_> {
         if first_copy.seen > granted_at { Some(first_copy.seen) } else { None }
     }
 
-    /// Returns the earliest time at which the first removal from a node can have happened.
+    /// Returns the earliest time at which the token may have vanished from a node, or `None` if no
+    /// poll found it gone.
     fn first_removal_at(&self) -> Option<Duration> {
         self.stored.removals.first().map(|removal| removal.between.start)
     }
@@ -398,12 +411,13 @@ impl Token<'_> {
         })
     }
 
-    /// Returns `true` if the token returned by a *repair*: a holder that still has a majority
-    /// writes its token again on a node that has lost it.
+    /// Returns `true` if a *repair* explains why the token reappeared at `returned_at`, after
+    /// `removal`. In a repair, a holder that still has a majority writes its token again on a node
+    /// that has lost it.
     ///
-    /// A delayed repair can arrive after the release, when the majority is gone. So the majority is
-    /// checked at an earlier time: at the holder's first command to that node after the removal,
-    /// which is the renewal that reveals the loss.
+    /// A delayed repair can arrive after the release, when the majority is gone. So this checks the
+    /// majority at the time when the holder noticed the loss. That is its first command to the node
+    /// after the removal: the renewal that the node rejects.
     fn is_repair(&self, removal: &Removal, returned_at: Duration, majority: usize) -> bool {
         let to_node = self.commands.iter().filter(|logged| logged.node == removal.node);
         let next_command_at =
@@ -443,8 +457,8 @@ impl Token<'_> {
     /// The commands that contain the token show what the lock's normal commands look like. Any
     /// other write may have revoked the lock.
     fn may_be_revoked(&self, key: &str, log: &[LoggedCommand], by: Duration) -> bool {
-        // If the key has no ttl, assume so: the lease may end at a time that only the library
-        // knows.
+        // Assume a revocation if the key has no ttl: the library may end the lease at a time that
+        // the harness cannot see.
         if self.stored.expiries.is_empty() {
             return true;
         }
@@ -471,8 +485,9 @@ impl Token<'_> {
             return false;
         }
 
-        // Skip the name and the key or script. `operation` has compared scripts by their SHA, so
-        // that `EVAL text` matches `EVALSHA hash`.
+        // Compare the options, skipping the command's name and its first argument (the key or the
+        // script). `operation` has already compared scripts by their SHA, so that `EVAL text`
+        // matches `EVALSHA hash`.
         let pairs = ours.args().iter().zip(other.args()).skip(2);
         let mut options = pairs.filter(|(our_argument, _)| self.is_option(our_argument));
         options.all(|(our_option, other_option)| our_option == other_option)
@@ -495,8 +510,8 @@ fn names_key(command: &Command, key: &str) -> bool {
     command.args().iter().any(|argument| argument == key.as_bytes())
 }
 
-/// Returns `true` if the node may have run this command within `time`. It did so after the proxy
-/// had `seen` the command, and before it was `answered`.
+/// Returns `true` if the node may have run this command within `time`. The node ran it at some
+/// point between `logged.seen` and `logged.answered`.
 fn may_run_in(logged: &LoggedCommand, time: &Range<Duration>) -> bool {
     logged.seen <= time.end && logged.answered.is_none_or(|answered| answered >= time.start)
 }
@@ -521,7 +536,8 @@ impl StoredValue<'_> {
         on_node.map(|it| it.at).find(|at| *at > removal.between.end)
     }
 
-    /// Counts the nodes, apart from `node`, whose latest poll up to `at` found the value.
+    /// Counts the nodes other than `node` that had the value at the time `at`, according to their
+    /// latest poll.
     fn count_other_nodes(&self, node: usize, at: Duration) -> usize {
         let gained = self.appearances.iter().filter(|it| it.node != node && it.at <= at);
         let lost = self.removals.iter().filter(|it| it.node != node && it.between.end <= at);
@@ -542,8 +558,8 @@ struct Removal {
 
 /// Returns all values that were seen, in the order in which they appeared.
 ///
-/// The old value was certainly there until a sighting's `since`, and the new one had appeared by
-/// its `until`.
+/// A sighting dates a change between two times: the key certainly had its old value until
+/// `Sighting::since`, and had its new value by `Sighting::until`.
 fn stored_values(sightings: &[Sighting]) -> Vec<StoredValue<'_>> {
     let mut replay = Replay::default();
     for sighting in sightings {
@@ -560,7 +576,8 @@ fn stored_values(sightings: &[Sighting]) -> Vec<StoredValue<'_>> {
     replay.values
 }
 
-/// The state reconstructed from the sightings so far.
+/// Replays the sightings in order, to reconstruct when each value appeared on each node and when it
+/// was removed.
 #[derive(Default)]
 struct Replay<'a> {
     values: Vec<StoredValue<'a>>,
@@ -572,9 +589,11 @@ struct Replay<'a> {
 /// The state of one key on one node.
 #[derive(Default)]
 struct KeyState {
-    /// The index of the value that the key has.
+    /// The key's current value, as an index into `Replay::values`. `None` if the key does not
+    /// exist, or has not been read yet.
     content: Option<usize>,
-    /// When the key was last read, if the polls since then have failed.
+    /// When the key was last read, if all polls since then have failed. `None` if the latest poll
+    /// succeeded.
     unknown_since: Option<Duration>,
 }
 
@@ -588,7 +607,11 @@ impl<'a> Replay<'a> {
         self.record_content(sighting, Some(index));
     }
 
-    /// Records that a key has the value with the index `content`, or none.
+    /// Updates the state of the key in `sighting`. `content` is the key's value as an index into
+    /// `self.values`, or `None` if the key does not exist.
+    ///
+    /// If the value has changed, records the removal of the old value and the appearance of the new
+    /// one.
     fn record_content(&mut self, sighting: &Sighting, content: Option<usize>) {
         let state = self.key_state(sighting);
         // After failed polls, the old value is certain only up to the last poll that succeeded.
@@ -608,7 +631,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Returns the index of a value.
+    /// Returns the index of this key's `value` in `self.values`, and adds an entry if it is new.
     fn find_or_add(&mut self, key_index: usize, value: &'a [u8]) -> usize {
         *self.index_by_key_and_value.entry((key_index, value)).or_insert_with(|| {
             self.values.push(StoredValue { key_index, value, ..StoredValue::default() });
@@ -627,7 +650,8 @@ fn may_write(command: &Command, key: &str) -> bool {
     writes_key || command.name().starts_with("FLUSH") || may_search_for_keys(command)
 }
 
-/// Returns `true` if a command is a script that may find its keys itself, as a test's cleanup does.
+/// Returns `true` if a command is a script that may look up keys by itself, as a test's cleanup
+/// does. Such a script declares no keys, or gets a pattern that ends in `*`.
 fn may_search_for_keys(command: &Command) -> bool {
     // EVAL script numkeys ...
     let declares_no_keys = command.arg(2) == "0";
@@ -639,7 +663,8 @@ fn may_search_for_keys(command: &Command) -> bool {
 mod tests {
     use super::*;
 
-    /// Judges commands that are 10 ms apart. The text after `>` is the key's new value.
+    /// Returns whether `history` proves a lock bug, or `None` if it has no overlap. Its commands
+    /// are 10 ms apart, and the text after `>` is the key's new value.
     fn is_lock_bug(history: &str, excused_since: Option<Duration>) -> Option<bool> {
         let ms = Duration::from_millis;
         let keys = ["k".to_owned()];

@@ -17,7 +17,8 @@ const READ_BYTES: usize = 4096;
 /// How long to wait for the pipes to close. A detached process may keep them open forever.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
-/// The tail of stdout and stderr. Each copying thread holds a reference.
+/// The last `MAX_TAIL_BYTES` of the program's stdout and stderr. Each thread that copies one of the
+/// two pipes holds a reference to this buffer.
 #[derive(Default)]
 pub(super) struct Output {
     tail: Arc<Mutex<VecDeque<u8>>>,
@@ -48,7 +49,8 @@ impl Output {
 
         let mut lines = text.lines();
         if is_truncated {
-            // Drop the first line, which may begin in the middle of a password.
+            // Drop the first line of a truncated tail. It may begin in the middle of a password,
+            // which `redact` would not recognize.
             lines.next();
         }
         lines.map(|line| plain_line(line) + "\n").collect()
@@ -90,7 +92,7 @@ impl Output {
     }
 }
 
-/// Appends to the tail, and drops its oldest bytes beyond the limit.
+/// Appends to the tail, and drops its oldest bytes so that at most `MAX_TAIL_BYTES` remain.
 fn append(tail: &Mutex<VecDeque<u8>>, bytes: impl IntoIterator<Item = u8>) {
     let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
     tail.extend(bytes);

@@ -27,8 +27,8 @@ enum Class {
     ConfirmedLock(Evidence),
 }
 
-/// A sign that a key is a lock, and not a cache that `SET NX` fills. The weaker evidence comes
-/// first.
+/// A sign that a key is a lock, and not a cache that `SET NX` fills. The variants are ordered from
+/// weak to strong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Evidence {
     /// The key was removed without its token, which may just have invalidated a cache.
@@ -45,7 +45,8 @@ pub(super) struct Roles {
     /// The class of each key. `Unknown` is not stored, because a cache may have any number of keys.
     classes: BTreeMap<String, Class>,
     scripts: Scripts,
-    /// For each pair of key and token, the `Write::operation` that first sent it.
+    /// Maps a key and a token to the command or script that first sent them together, as named by
+    /// `Write::operation`.
     first_operations: HashMap<(String, Vec<u8>), String>,
 }
 
@@ -71,7 +72,8 @@ impl Roles {
         Self { patterns: patterns.to_vec(), ..Self::default() }
     }
 
-    /// Learns from a command. Returns its key if that is a lock, or may turn out to be one.
+    /// Updates the classification of the keys from `command`. Returns the command's key if that key
+    /// is a lock, or may turn out to be one.
     pub(super) fn record(&mut self, command: &Command) -> Option<String> {
         self.scripts.record(command);
         if is_reading(command) {
@@ -98,7 +100,7 @@ impl Roles {
         keys.into_iter().next()
     }
 
-    /// Returns `None` for a command without keys.
+    /// Describes `command` as a write to one of its keys. Returns `None` if it has no keys.
     fn parse_write(&self, command: &Command, arguments: &Arguments<'_>) -> Option<Write> {
         let Arguments { keys, values } = arguments;
 
@@ -141,12 +143,14 @@ impl Roles {
             // An increment turns even a presumed lock into a counter: a rate limiter may create its
             // counter with `SET NX`.
             (Unknown | PresumedLock, Role::Counts) | (Counter, _) => Counter,
-            // Only a holder has a reason to send its token again.
+            // A release or an extension with the token confirms a lock: only a holder has a reason
+            // to send its token again.
             _ if self.is_release(write) || self.is_extension(write) => {
                 ConfirmedLock(Evidence::TokenSentAgain)
             }
             (Unknown, Role::Takes) => PresumedLock,
-            // Simple locks are released with a plain `DEL`.
+            // A removal without the token confirms a presumed lock too, because simple locks are
+            // released with a plain `DEL`.
             (PresumedLock, Role::Removes) => ConfirmedLock(Evidence::Removed),
             (unchanged, _) => unchanged,
         }
@@ -154,7 +158,8 @@ impl Roles {
 
     /// Returns `true` if a write looks like the removal of a key with its token.
     fn is_release(&self, write: &Write) -> bool {
-        // A script whose source was never sent may do anything.
+        // Treat a script as a possible release if the program never sent its source, because it may
+        // do anything.
         let is_unknown_script = write.is_script && !self.scripts.is_known(&write.operation);
         (write.role == Role::Removes || is_unknown_script) && self.repeats_token(write)
     }
@@ -175,8 +180,8 @@ impl Roles {
         }
     }
 
-    /// Returns `true` if a write contains a token that a different operation first sent for the
-    /// same key. If the operation is the same, the write is just a retry.
+    /// Returns `true` if `write` contains a token that a different command or script has already
+    /// sent for the same key. The same command or script with the same token is just a retry.
     fn repeats_token(&self, write: &Write) -> bool {
         write.tokens.iter().any(|token| {
             let first_operation = self.first_operations.get(&(write.key.clone(), token.clone()));

@@ -39,7 +39,8 @@ impl<'a> KeyObserver<'a> {
 
     /// Begins to poll the keys that were added to the timeline since the last call.
     pub(super) fn poll_new_keys(&mut self) -> io::Result<()> {
-        // Work on a copy, so that the proxies need not wait.
+        // Clone the keys instead of keeping `activity` borrowed, which would block the proxies when
+        // they update it.
         let keys = self.activity.borrow().timeline_keys.clone();
         // Comparing lengths is enough, because keys are only ever appended. That also keeps the
         // indexes in earlier sightings valid.
@@ -64,7 +65,8 @@ impl<'a> KeyObserver<'a> {
         Ok(())
     }
 
-    /// Returns the keys that have turned out to be locks, and their changes.
+    /// Stops polling. Returns the keys that have turned out to be locks, and their sightings. Each
+    /// sighting's `key` is an index into the returned keys.
     pub(super) fn stop(mut self, roles: &Roles) -> (Vec<String>, Vec<Sighting>) {
         if let Some(poller) = self.poller {
             self.sightings.extend(poller.stop());

@@ -21,7 +21,8 @@ pub(super) struct Context {
     pub(super) traffic_events: Vec<Event>,
     /// When a client changed another client's key, and how.
     pub(super) foreign_writes: Vec<(Duration, String)>,
-    /// Findings in the commands themselves.
+    /// Commands that are unsafe even if they did no harm in this run, such as a `DEL` that compares
+    /// no token.
     pub(super) unsafe_commands: Vec<Found>,
     /// The finding for a key whose ttl, as a node reported it, was far longer than requested.
     pub(super) excessive_ttl: Option<Found>,
@@ -31,7 +32,8 @@ pub(super) struct Context {
     pub(super) warm_up_error: Option<String>,
     /// Whether the proxies saw more commands than their log can hold.
     pub(super) is_log_truncated: bool,
-    /// The findings of the trials, which follow the workload.
+    /// The findings of the *trials*: tests of single rules, which the scenario `calm` runs after
+    /// its workload.
     pub(super) trial_findings: Vec<Found>,
     pub(super) skipped_trials: Vec<Skipped>,
     /// When the machine was too busy to run the harness or its proxies.

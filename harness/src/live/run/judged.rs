@@ -23,11 +23,12 @@ pub struct Judged {
     pub scale: Scale,
     pub hello: Hello,
     pub counts: Counts,
-    /// How many jumps have moved a server's `TIME`.
+    /// How many clock jumps really moved a server's `TIME`, instead of only shifting the ttls of
+    /// its keys.
     pub real_jumps: usize,
     pub findings: Vec<Found>,
     pub elapsed: Duration,
-    /// The longest stall, if a stall may have decided the run.
+    /// The longest stall. Zero if there was none, or if a client's crash has decided the run.
     pub stall: Duration,
     pub(in crate::live) doubt: Option<Doubt>,
     /// Whether the run happened to have too few extensions to judge them. That alone does not make
@@ -78,8 +79,8 @@ pub(in crate::live) enum DoubtKind {
     FaultMissed,
     /// The fault waited for a grant that never came.
     NoLock,
-    /// No run can test this client, for example because the fault needs a key that the client
-    /// hides.
+    /// Repeating the run cannot help. For example, the fault needs the lock's key, but the harness
+    /// never sees that key on a node.
     Permanent,
     Other,
 }
@@ -137,7 +138,8 @@ impl Judged {
         }
     }
 
-    /// Returns the findings that fail the run, only the first of each harm.
+    /// Returns the findings that fail the run. Of several findings with the same `Harm`, only the
+    /// first is included.
     #[must_use]
     pub fn failures(&self, rigor: Rigor) -> Vec<&Found> {
         let warnings = self.warnings().filter(|_| rigor == Rigor::Strict);
@@ -159,15 +161,15 @@ impl Judged {
         self.findings.iter().filter(|found| found.blame == Blame::Warning)
     }
 
-    /// Returns why the run tested too little, even if it has also failed. Always `None` for a run
-    /// with faked wall clocks, because libfaketime may be the cause.
+    /// Returns why the run tested too little, even if it has also failed. Returns `None` for a run
+    /// with faked wall clocks, because libfaketime may have broken the client.
     #[must_use]
     pub fn unknown(&self) -> Option<&str> {
         if self.plan.has_skew() { None } else { self.doubt.as_ref().map(Doubt::why) }
     }
 
-    /// Returns why the run is inconclusive, unless it has a violation, which settles the verdict
-    /// anyway.
+    /// Returns why the run is inconclusive. Returns `None` if it is conclusive, or if it has a
+    /// violation, which fails it anyway.
     pub(in crate::live) fn open_doubt(&self) -> Option<&Doubt> {
         if self.violations().next().is_some() { None } else { self.doubt.as_ref() }
     }
@@ -230,8 +232,8 @@ impl Judged {
     }
 }
 
-/// Selects the finding that the report illustrates. Prefers two holders, whose timeline is clearer
-/// than the timeline of the key loss that caused them.
+/// Selects the finding that the report illustrates. Prefers a finding of two holders, because its
+/// timeline is easier to read than that of the lost key that caused it.
 fn main_finding<'a>(findings: impl Iterator<Item = &'a Found>) -> Option<&'a Found> {
     findings.min_by_key(|found| found.finding.invariant != Invariant::Mutex)
 }

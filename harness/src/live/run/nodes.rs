@@ -35,7 +35,8 @@ pub(in crate::live) fn start(
     Ok(nodes)
 }
 
-/// Sets the fsync policy that the plan's crashes need in order to keep data.
+/// Enables the append-only file if a crash in `plan` has to keep data: with `everysec` for a power
+/// loss, or else with `always`.
 pub(in crate::live) fn keep_on_disk(nodes: &[Arc<dyn Node>], plan: &Plan) -> Result<(), NodeError> {
     let fsync = if plan.has(FaultKind::Crash { keep: Keep::Synced }) {
         Fsync::EverySecond

@@ -35,7 +35,8 @@ pub(super) fn play(
     let sim_plan = plan.simulated(system, abilities)?;
     let resources = usize::from(sim_plan.shape.resources);
 
-    // All faults end at the simulator's *horizon*. The clients then get some time to recover.
+    // The *horizon* is the simulated time at which all faults end. Keep running after it, so that
+    // the clients have time to recover.
     let healed_at = Duration::from_millis(sim_plan.shape.horizon_ms.into());
     let ended = healed_at + scale.max_progress(plan);
 
@@ -80,7 +81,8 @@ fn run_and_poll<S: System>(
     key_logs.into_iter().flat_map(|log| log.states).collect()
 }
 
-/// Requires each surviving client to get its lock again during `recovery`, after the faults.
+/// Creates a `Demand` for each client that was not killed: it has to get its lock again within
+/// `recovery`, the time after the faults.
 fn recovery_demands(record: &Record, resources: usize, recovery: Range<Duration>) -> Vec<Demand> {
     let mut demands = Vec::new();
     for client in (0..record.clients).filter(|client| record.killed(*client).is_none()) {
@@ -107,8 +109,9 @@ fn fault_record(fault: &crate::plan::Fault, healed_at: Duration) -> FaultRecord 
     }
 }
 
-/// Sets `knew`, the time at which a majority had replied to a call. On real servers the proxies
-/// show that time. A simulated client reports without delay, so it is the time of the report.
+/// Sets the field `knew` of each grant and extension: the time at which a majority had replied. On
+/// real servers, the proxies provide that time. A simulated client reports without delay, so use
+/// the time of its report.
 fn add_majority_times(record: &mut Record) {
     for acquire in &mut record.acquires {
         let End::Granted(hold) = &mut acquire.end else { continue };
@@ -137,7 +140,8 @@ impl KeyLog {
         logs
     }
 
-    /// Reads the key. Prolongs its last state if nothing has changed, and else begins a new state.
+    /// Reads the key. If its content is unchanged, extends the last entry of `states` to `at_ns`.
+    /// If it has changed, adds an entry.
     fn poll(&mut self, nodes: &impl Nodes, at_ns: u64) {
         let Self { node, resource, .. } = *self;
         let now = Duration::from_nanos(at_ns);
@@ -167,8 +171,8 @@ impl KeyLog {
         if is_reservation(&token) {
             return Content::Reserved { client: client.into() };
         }
-        // `last` is the time of the key's last command. No proxy logs that, so use the time of the
-        // poll.
+        // `last` should be the time of the key's last command, but a simulation has no proxy to log
+        // commands. Use the time of the poll instead.
         Content::Key { client: client.into(), acquire, last: Duration::from_nanos(at_ns) }
     }
 }

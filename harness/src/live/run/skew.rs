@@ -58,8 +58,8 @@ impl Skew {
                 continue;
             };
 
-            // Accept the client if most of its errors also occur in clients with a true clock. Many
-            // libraries report a contended lock as an error, whose text may vary.
+            // Don't blame libfaketime if most of this client's errors also occur in clients with a
+            // true clock. Many libraries report a contended lock as an error, whose text may vary.
             let calls = || output.failed_calls.iter().filter(|call| call.at > first.at);
             let usual = calls().filter(|call| usual_errors.contains(&call.failure.text)).count();
             if 2 * usual > calls().count() {
@@ -107,8 +107,8 @@ impl Skew {
     }
 }
 
-/// Returns the error texts of failed acquires, other than `Contended`, from the clients with a true
-/// clock. libfaketime cannot have caused these errors.
+/// Returns the errors that libfaketime cannot have caused: the texts of the failed acquires of
+/// clients with a true clock. `Contended` errors are left out.
 fn errors_with_true_clock<'a>(plan: &Plan, outputs: &'a [Output]) -> HashSet<&'a String> {
     let unskewed = (0..).zip(outputs).filter(|(client, _)| plan.client_skew_us(*client) == 0);
     unskewed
@@ -136,10 +136,10 @@ pub(super) fn shift_clock(command: &mut AdapterCommand, by_us: i64) {
         ("LD_PRELOAD", libraries.join(":")),
         ("FAKETIME", format!("{:+.6}", by_us as f64 / 1e6)),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-        // Disable libfaketime's monotonic fix, with which timed waits on the monotonic clock return
-        // immediately.
+        // Disable libfaketime's workaround for the monotonic clock. When it is on, timed waits on
+        // that clock return immediately.
         ("FAKETIME_FORCE_MONOTONIC_FIX", "0".to_owned()),
-        // Parse the offset only once, because threads would race for it.
+        // Cache the parsed offset for a day. Threads would race if libfaketime parsed it again.
         ("FAKETIME_CACHE_DURATION", "86400".to_owned()),
         // Do not fake file timestamps, or build tools and caches would consider the files changed.
         ("NO_FAKE_STAT", "1".to_owned()),
@@ -147,7 +147,8 @@ pub(super) fn shift_clock(command: &mut AdapterCommand, by_us: i64) {
     command.environment.extend(variables.map(|(name, value)| (name.to_owned(), value)));
 }
 
-/// Returns the name of a program that should have a faked clock, but reads the real clock.
+/// Checks that libfaketime takes effect in the first client with a skewed clock. If one of its
+/// processes still reads the real clock, returns a message that names the program.
 pub(super) fn find_unreached(plan: &Plan, adapters: &[Adapter]) -> Option<String> {
     let (_, adapter) = (0..).zip(adapters).find(|(client, _)| plan.client_skew_us(*client) != 0)?;
     let process = adapter.processes().into_iter().find(|process| has_true_clock(process))?;
@@ -157,7 +158,8 @@ pub(super) fn find_unreached(plan: &Plan, adapters: &[Adapter]) -> Option<String
 
 /// Returns `true` if libfaketime has no effect on a process. `process` is its folder in `/proc`.
 fn has_true_clock(process: &Path) -> bool {
-    // Empty maps prove nothing: a process that has exited has none.
+    // Check whether the process has loaded libfaketime. Ignore an empty `maps` file: a process that
+    // has exited has no mappings.
     let maps = fs::read_to_string(process.join("maps")).unwrap_or_default();
     let lacks_library = !maps.is_empty() && !maps.contains("libfaketime");
 

@@ -42,13 +42,14 @@ use crate::live::traffic::Traffic;
 use crate::live::workload::{Order, Output, Shared, Worker};
 use crate::plan::FaultKind;
 
-/// The upper limit when `MAX_START` is stretched for a slow machine.
+/// The longest timeout for starting a client. On a slow machine, `MAX_START` is stretched up to
+/// this value.
 pub(super) const MAX_SLOW_START: Duration = MAX_START.saturating_mul(4);
 
 /// How long `spawn_clients_partitioned` waits for the clients before it heals the partition.
 const MAX_PARTITION: Duration = Duration::from_secs(3);
 
-/// The capacity of a worker's channel for orders from faults.
+/// The capacity of the channel through which faults tell a worker to pause or kill its client.
 const MAX_ORDERS: usize = 4;
 
 /// How long clients may take to get their first lock. They must connect, and a restart guard makes
@@ -130,8 +131,8 @@ impl<'a> Stage<'a> {
 
     /// Waits until the keys are gone from all nodes, or should have expired long ago.
     async fn wait_until_free(&self, keys: Vec<String>) {
-        // A key may stay for its ttl, and for the time that a client has to clean up. Wait twice as
-        // long, so that the judge sees a key that stays too long.
+        // A key may stay for its ttl, plus `CLEAN_UP` for its client to delete it. Wait twice that
+        // long, so that the judge can see a key that stays too long.
         let max_wait = self.plan.ttl() * 2 + self.scale.of(CLEAN_UP * 2);
         let deadline = Instant::now() + max_wait;
         let nodes = self.nodes.clone();
@@ -333,7 +334,8 @@ impl<'a> Stage<'a> {
         shared: &Shared,
         context: &Arc<FaultContext>,
     ) -> Result<FaultPhase, RunError> {
-        // Begin an outage of the nodes while a lock is held, so that it tests an extension too.
+        // If the client can extend locks, wait until a lock is held before the outage begins, so
+        // that the outage tests an extension too.
         if self.scenario.is_outage && shared.can_extend {
             shared.outage_start.wait_for_holder(self.scale.of(SIGNAL_TIMEOUT)).await;
         }
@@ -412,10 +414,10 @@ impl<'a> Stage<'a> {
         let watch = Watch::start(&self.nodes, keys.to_vec(), origin, guard)?;
         let pulse = Pulse::start(Arc::clone(&self.recorder));
 
-        // Also detect stalls of the busy thread that runs all proxies. `pulse` can miss them,
-        // because the scheduler favors its mostly idle thread. Ping the proxies' thread twice,
-        // through any two links, since a command also passes through it twice: as a request and as
-        // a reply.
+        // Also detect stalls of the thread that runs all proxies. `pulse` can miss them: its own
+        // thread is mostly idle, so the scheduler favors it over the busy proxy thread. Ping the
+        // proxy thread twice, through any two links, because a command also passes through it
+        // twice: as a request and as a reply.
         let proxies = Arc::clone(&self.network);
         let round_trip = move || proxies.links().take(2).for_each(|link| drop(link.ping()));
         let proxy_pulse = Pulse::start_with_probe(Arc::clone(&self.recorder), round_trip);
@@ -442,9 +444,9 @@ impl<'a> Stage<'a> {
             demands: workload.demands,
             ..self.read_calls(events, workload.fault_phase, hello)
         };
-        // Don't require grants during the faults in two cases, in which a correct client may get no
-        // lock. The warm-up has failed, perhaps because the machine is busy. Or a link's delay was
-        // stretched, and may now exceed a client's fixed timeout.
+        // Don't require grants during the faults if even a correct client may have got none. That
+        // is so if the warm-up failed, perhaps because the machine is busy. It is also so if
+        // `scale` has stretched a link's delay, which may now exceed a client's fixed timeout.
         if workload.warm_up_error.is_some() || self.has_stretched_delay() {
             record.waive_progress();
         }
@@ -507,8 +509,9 @@ impl<'a> Stage<'a> {
 
         for acquire in &mut record.acquires {
             traffic.record_majority_times(acquire);
-            // The harness emulates a slow client clock by recording longer leases. Undo that if the
-            // client's timer, which runs at normal speed, has ended the lock sooner.
+            // The harness emulates a slow client clock by recording longer leases than the client
+            // claimed. But the client's timers still run at normal speed. If one of them ended the
+            // lock, restore the claimed leases.
             traffic.unstretch_if_ended_by_timer(acquire);
         }
 
@@ -591,8 +594,8 @@ struct FaultPhase {
     during: Range<Duration>,
 }
 
-/// Returns the window in which a lock has to be granted for all faults to affect its validity. The
-/// times count from the start of the fault phase.
+/// Returns the window for the grants that test validity: a lock that is granted in it is affected
+/// by all of the plan's faults. The times count from the start of the fault phase.
 fn grants_under_faults(plan: &Plan) -> Range<Duration> {
     // Start the window a little late, because it takes a moment to change the clocks of all nodes.
     let injection_time = plan.ttl() / 20;
@@ -602,9 +605,11 @@ fn grants_under_faults(plan: &Plan) -> Range<Duration> {
     let delays = plan.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Slow { .. }));
     let first_delay_end = delays.map(|fault| millis(fault.at_ms) + millis(fault.for_ms)).min();
     match first_delay_end {
-        // A link has to be slow only until the grant, so accept grants until the first delay ends.
+        // With slow links, the window lasts until the first of them recovers. A link only has to be
+        // slow up to the grant.
         Some(end) => start..end,
-        // A clock has to drift during the hold as well, so take only the early grants.
+        // With drifting clocks, the window lasts only one ttl. The drift has to continue while the
+        // lock is held, so only early grants qualify.
         None => start..start + plan.ttl(),
     }
 }

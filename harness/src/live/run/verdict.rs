@@ -93,15 +93,16 @@ impl FinishedRun<'_> {
         record
     }
 
-    /// Joins the findings in the record with those in the clients' commands, output and trials.
+    /// Returns all findings of the run: those of the judge, client crashes, mistakes in the
+    /// clients' commands, and the findings of the trials.
     fn collect_findings(&self) -> Vec<Found> {
         let recorded = find_all(&self.scaled_record());
 
         // Crashes and mistakes in commands come first, because they cause the other findings.
         let mut findings = self.client_crashes();
         findings.extend_from_slice(&self.context.unsafe_commands);
-        // Only `calm` always reports an excessive ttl. Other scenarios report it only if a key
-        // outlived its ttl, as proof that a stall was not the cause.
+        // Always report an excessive ttl in `calm`. In other scenarios, report it only if the judge
+        // found a key that outlived its ttl: it then proves that no stall caused that finding.
         let has_kept_key = recorded.iter().any(|found| found.harm() == Harm::KeyBeyondTtl);
         if self.scenario.focus == Focus::Commands || has_kept_key {
             findings.extend(self.context.excessive_ttl.clone());

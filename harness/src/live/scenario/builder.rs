@@ -37,16 +37,16 @@ impl FaultBuilder {
         Fault { at_ms: self.jitter_ms(rng), ..self.fault(Cue::Start, target, kind) }
     }
 
-    /// Creates a fault of node 0. Clients must get locks during the fault, except in its first
-    /// `grace_ms`.
+    /// Creates a fault of node 0, during which the other nodes have to keep granting locks.
+    /// `grace_ms` is extra time at the start of the fault, in which no grant is required.
     pub(super) fn failed_node(&self, rng: &mut Rng, kind: FaultKind, grace_ms: u32) -> Fault {
         let fault = self.after_random_delay(rng, Target::Node(0), kind);
         if self.shape.nodes == 1 {
             return fault;
         }
 
-        // Make the fault long enough for three waits of each client, so that a single lucky grant
-        // can be told from real progress.
+        // Make the fault long enough for each client to wait for a lock three times, so that the
+        // judge can tell a single lucky grant from real progress.
         Fault { for_ms: grace_ms + self.shape.ttl_ms * 5 / 2, ..fault }
     }
 
@@ -67,15 +67,17 @@ impl FaultBuilder {
         (0..self.majority()).map(fault_of_node).collect()
     }
 
-    /// Lets another program occupy the key until only a bare majority of nodes is free, so that a
-    /// holder needs every one of its votes.
+    /// Creates `OccupyKey` faults, which set the lock's key on the last nodes as if another program
+    /// held it. Only a bare majority of nodes stays free, so a holder needs the vote of each of
+    /// them.
     pub(super) fn occupy_minority(&self) -> Vec<Fault> {
         (self.majority()..self.shape.nodes)
             .map(|node| self.fault(Cue::Asking, Target::Node(node), FaultKind::OccupyKey))
             .collect()
     }
 
-    /// Creates faults that make client 0 depend on node 0, and hit that node just after the grant.
+    /// Creates faults that leave client 0 a bare majority that includes node 0, and then inject
+    /// `kind` into node 0 just after the grant.
     pub(super) fn on_deciding_node(&self, rng: &mut Rng, kind: FaultKind) -> Vec<Fault> {
         let mut faults = self.occupy_minority();
         faults.push(self.just_after_grant(rng, Target::Node(0), kind));
@@ -114,8 +116,8 @@ impl FaultBuilder {
         self.shape.node_timeout_ms * 2
     }
 
-    /// Draws a delay of up to one usual hold, so that each seed hits the clients at a different
-    /// step.
+    /// Returns a random delay of up to an eighth of the ttl, the longest usual hold. So with each
+    /// seed, a fault hits the clients at a different step.
     pub(super) fn jitter_ms(&self, rng: &mut Rng) -> u32 {
         let max_hold_ms = self.shape.ttl_ms / 8;
         rng.u32(0..=max_hold_ms)

@@ -31,7 +31,8 @@ impl Scenario {
             self.breaks == Breaks::Keys || plan.faults.iter().any(ends_keys_early);
         let may_lose_data = self.breaks == Breaks::Memory || plan.faults.iter().any(erases_data);
 
-        // `Keys` takes precedence: a restart guard makes up for lost data, but not for lost keys.
+        // If the faults break both assumptions, choose `Keys`, which waives more. A restart guard
+        // makes up for a node that loses its data, but not for keys that vanish early.
         let breaks = if may_expire_early {
             Breaks::Keys
         } else if may_lose_data {
@@ -42,7 +43,8 @@ impl Scenario {
 
         Self {
             goes_on: self.goes_on && can_grant_locks,
-            // Fencing tokens can survive either kind of fault, but not both together.
+            // Fencing tokens survive data loss, and they survive wrong clocks or evicted keys. They
+            // do not survive both kinds of fault in one plan.
             breaks_fences: may_lose_data && (may_expire_early || has_wrong_clock),
             is_outage: self.is_outage && !is_majority_reachable,
             breaks,
@@ -74,8 +76,9 @@ fn may_wait_beyond_ttl(plan: &Plan) -> bool {
     has_unresponsive_node && plan.shape.ttl_ms < HUNG_TTL_MS
 }
 
-/// Returns `true` if faults of both a node and a client may leave no majority. The failed nodes use
-/// up the spare votes, and keys that the client cannot release block the remaining nodes.
+/// Returns `true` if the plan has faults of both a node and a client, which together may leave no
+/// majority. The failed nodes use up the spare votes. The failed client cannot release its keys,
+/// which then block the remaining nodes.
 fn may_run_out_of_votes(plan: &Plan) -> bool {
     let blocking_faults = || plan.faults.iter().filter(|fault| may_block_votes(fault, plan));
     let has_failed_node = blocking_faults().any(hits_all_clients);
@@ -166,7 +169,7 @@ mod tests {
         }
 
         // In the first ttl after a node becomes a replica, grants do not count. The exception is a
-        // stored plan whose fault is too short to skip a whole ttl.
+        // plan from a file, if its fault is too short to leave out a whole ttl.
         let read_only = Scenario::named("node-read-only").expect("a scenario");
         for (for_ms, start_ms) in [(1_750, 562), (750, 62)] {
             let mut plan = plan(read_only.name, 1, 5);

@@ -33,8 +33,8 @@ pub use table::SCENARIOS;
 
 pub use super::pace::Pace;
 
-/// The minimum ttl when nodes hang. It exceeds the fixed timeout of some libraries, such as 500 ms,
-/// so that a client does not fail just for being slow.
+/// The minimum ttl in scenarios where nodes hang. Some libraries wait a fixed time for each node,
+/// such as 500 ms. The ttl has to exceed that time, or they would fail just for being slow.
 const HUNG_TTL_MS: u32 = 2_000;
 
 /// The shortest time for which a client holds a lock.
@@ -71,7 +71,7 @@ pub struct Scenario {
     /// The checks that the scenario adds to its faults.
     pub(super) focus: Focus,
     timing: Timing,
-    /// The behavior of client 0, which faults target if they have to hit a holder.
+    /// How client 0 uses its locks. Faults that have to hit a holder always target that client.
     targeted_client: First,
     /// Generates the faults of a plan.
     draw_faults: fn(&FaultBuilder, &mut Rng) -> Vec<Fault>,
@@ -166,7 +166,8 @@ pub(super) enum Focus {
 enum Timing {
     /// As in most scenarios.
     Usual,
-    /// No lock is held until it expires: waiting for the expiry would hide a client that stalls.
+    /// No lock is held until it expires. While the other clients wait for an expiry, the judge
+    /// could not tell that they are stuck.
     ShortHolds,
     /// The node timeout is doubled.
     SlowNodes,

@@ -13,8 +13,8 @@ const RESTART_TTL_MS: u32 = 1_500;
 /// The shortest ttl with `Timing::LongLocks`.
 const LONG_TTL_MS: u32 = 3_000;
 
-/// The number of resources. It is low enough for contention, and leaves the other clients a
-/// resource while the first is reserved for client 0.
+/// The number of locks in a run. With only two, the clients contend for them. And while the first
+/// is reserved for client 0, the other clients can still use the second.
 const RESOURCES: u8 = 2;
 
 /// How many locks in 1,000 are held until they expire, in scenarios that let locks expire.
@@ -43,7 +43,8 @@ impl Scenario {
         Plan { version: VERSION, scenario: self.name.to_owned(), seed, shape, work, faults }
     }
 
-    /// Chooses the sizes and the timeouts. `Timing` gives the reason for each deviation.
+    /// Chooses the numbers of nodes, clients and resources, and the timeouts. The variants of
+    /// `Timing` explain why some scenarios differ from the usual values.
     fn shape(&self, sizes: Sizes) -> Shape {
         let nodes = match self.nodes {
             NodeCount::AtLeast(_) | NodeCount::OneOrAtLeast(_) => sizes.nodes,
@@ -71,8 +72,8 @@ impl Scenario {
             Timing::ShortWait => Shape { wait_ms: ttl_ms / 8, ..usual },
             Timing::NoWait => Shape { wait_ms: 0, ..usual },
             Timing::Restart => Shape { ttl_ms: ttl_ms.max(RESTART_TTL_MS), ..usual },
-            // Keep the wait short to shorten the run: the node has to hang for longer than the
-            // wait.
+            // Shorten the acquire's wait. The node has to hang for longer than any call may take,
+            // so a long wait would prolong the run.
             Timing::HungNodes => {
                 Shape { ttl_ms: ttl_ms.max(HUNG_TTL_MS), wait_ms: ttl_ms / 2, ..usual }
             }
@@ -94,8 +95,9 @@ impl Scenario {
 
         // Each phase has room for a few holds.
         let before_ms = ttl_ms / 4;
-        // `during_ms` is only a minimum: the phase lasts until all faults have ended. It can be
-        // short if the faults aim at one lock of client 0, which is then `Slow` or `Careless`.
+        // `during_ms` is only a minimum: the fault phase lasts until all faults have ended. If
+        // client 0 is `Slow` or `Careless`, the faults aim at just one of its locks, so half a ttl
+        // is enough.
         let during_ms = match self.targeted_client {
             First::Alike => fault_duration_ms,
             First::Slow | First::Careless => ttl_ms / 2,

@@ -97,8 +97,8 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "one node becomes a replica, as after a failover: it answers each write with an error",
         holds: "everything, and locks are still granted",
         notice: "every acquire fails, because the client gives up at the first error",
-        // `Process` restricts this to servers that the harness owns: if the harness is killed
-        // during the fault, the node stays a replica.
+        // Require `Process`, so that this runs only on servers that the harness owns. If the
+        // harness were killed during the fault, a user's own server would stay a replica.
         needs: &[Ability::Process, Ability::Command],
         timing: Timing::ShortHolds,
         nodes: NodeCount::OneOrAtLeast(3),

@@ -29,8 +29,8 @@ struct Call {
 }
 
 impl<'a> Traffic<'a> {
-    /// Records when a majority had replied to the acquire and to each extension, in their field
-    /// `knew`.
+    /// Sets the field `knew` of the acquire's hold and of each extension: the time at which the
+    /// client had replies from a majority of nodes.
     pub(in crate::live) fn record_majority_times(&self, acquire: &mut Acquire) {
         let End::Granted(hold) = &mut acquire.end else { return };
         let majority = self.used_nodes() / 2 + 1;
@@ -62,9 +62,10 @@ impl<'a> Traffic<'a> {
         let attempt = self.last_attempt(call);
         let replied_at = *reply_times(&attempt, call).get(majority - 1)?;
 
-        // Report no time if the client claims zero validity although its keys are still fresh, so
-        // that this does not look like the grant of an expired lock. It happens after a slow
-        // connect, if the adapter counts the validity from the start of the call.
+        // Return `None` if the client claims zero validity although its keys cannot have expired
+        // yet. With a time, the judge would take this for the grant of an expired lock. The case
+        // arises after a slow connect, if the adapter counts the validity from the start of the
+        // call.
         let claims_zero_validity = call.valid_until.is_some_and(|until| until <= call.ended);
         let earliest_key_expiry = attempt.first()?.seen + self.plan.ttl();
         if claims_zero_validity && replied_at < earliest_key_expiry {
@@ -103,10 +104,12 @@ impl<'a> Traffic<'a> {
 
 /// Returns when the vote of each node reached the client, sorted by time.
 ///
-/// A node's vote is its reply to the first command, or to the last retry of that command. Retries
-/// matter because a waiter may use one token for all its attempts. If the first attempt counted,
-/// the claim would seem to end too soon, by the length of the whole wait. The content of the
-/// replies cannot identify the vote: some scripts return nil for success.
+/// A node's vote is its reply to the attempt's first command, or to the last retry of that command.
+/// The content of the replies cannot identify the vote, because some scripts return nil for
+/// success.
+///
+/// Retries matter because a waiting client may use one token for all its attempts. If its first
+/// reply counted, the lease would seem to end too soon, by the length of the whole wait.
 fn reply_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
     let mut votes = HashMap::new();
     for logged in attempt {

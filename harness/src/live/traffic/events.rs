@@ -21,8 +21,8 @@ use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::{Answer, Command, Fate, LoggedCommand};
 use crate::live::record::{Acquire, Content, End, Hold, client_of, history_index, nanos};
 
-/// The fence in the events of commands. It is always unknown, because the harness cannot tell which
-/// part of a script's reply is a fencing token.
+/// The `fence` in a command's event, where 0 means unknown. The harness cannot tell which part of a
+/// script's reply is a fencing token.
 const NO_FENCE: u64 = 0;
 
 /// In an event, the expiry of a key that is missing or has no ttl.
@@ -157,13 +157,14 @@ pub(super) fn classify_reply(reply: Option<&Answer>) -> Answered {
     }
 }
 
-/// Returns when a key expires at the latest: its ttl counts from the reply to the poll.
+/// Returns the latest time at which the key in `sighting` can expire, by counting its ttl from the
+/// poll's reply. Returns `None` if the poll found no value, or no ttl.
 fn expiry_of(sighting: &Sighting) -> Option<Duration> {
     let Seen::Value { remaining, .. } = sighting.seen else { return None };
     Some(sighting.until + remaining?)
 }
 
-/// The meaning of a command.
+/// What a command does to a lock, and which acquire it belongs to.
 #[derive(Clone, Copy)]
 struct Request {
     operation: Asked,
@@ -181,9 +182,9 @@ struct Exchange<'a> {
 
 /// Interprets the commands of a run, which must be passed in the order of the log.
 ///
-/// From a command itself, the harness can only tell whether it deletes, or repeats an earlier call.
-/// Otherwise it goes by the token. The first command with a token is an acquire. A later command
-/// belongs to the operation that the harness had requested by then.
+/// A command itself only shows whether it deletes the key, or repeats an earlier call. Any other
+/// command is classified by its token. The first command with a given token is an acquire. A later
+/// one belongs to the operation that the harness had requested by then, such as an extension.
 struct Interpreter<'a> {
     traffic: &'a Traffic<'a>,
     /// The harness's requests for locks.
@@ -250,7 +251,8 @@ impl<'a> Interpreter<'a> {
         Some(Request { operation, token_name: token_name(logged.client, acquire.number) })
     }
 
-    /// Returns what the client was doing when it sent a token to the same node again.
+    /// Classifies a command whose token the client has already sent to this node. The result
+    /// depends on what the client was doing at the time: extending, still acquiring, or releasing.
     fn operation_in_progress(&self, logged: &LoggedCommand, usage: &TokenUse) -> Asked {
         match self.current_acquire(logged).map(|acquire| &acquire.end) {
             Some(End::Granted(hold)) if is_extending(hold, logged.seen) => Asked::Extend,
@@ -270,7 +272,7 @@ impl<'a> Interpreter<'a> {
 
 /// Returns the name that stands for a token in the report, since the token itself is secret.
 const fn token_name(client: usize, acquire: u32) -> TokenName {
-    // A client does not report which attempt of an acquire it was.
+    // Always use attempt 1, because clients do not report the attempts within an acquire.
     TokenName { client: client as u8, acquire, attempt: 1 }
 }
 

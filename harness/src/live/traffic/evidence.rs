@@ -13,7 +13,8 @@ use crate::live::record::FaultRecord;
 use crate::plan::{FaultKind, Target};
 
 impl Traffic<'_> {
-    /// Returns evidence that a fault took effect, for faults that only the commands can show.
+    /// Describes the effect of a pause, a cut or a delay, such as how many commands it hit. Returns
+    /// `None` if it hit none, and for any other kind of fault.
     pub(in crate::live) fn evidence(&self, fault: &Fault, record: &FaultRecord) -> Option<String> {
         let during: Range<Duration> = record.began?..record.ended?;
         // Skip faults of a client, whose effect is recorded when they are injected.

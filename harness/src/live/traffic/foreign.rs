@@ -63,8 +63,8 @@ impl Traffic<'_> {
         let at = logged.answered?;
         let resource = self.resource_of(command)?;
         let Ownership { owner, since } = self.last_owner(intervals, node, resource, at)?;
-        // Don't blame the client if it may have set its own key after the owner was seen, between
-        // two polls.
+        // Don't blame the client if the key may have been its own. It may have set the key after
+        // `owner` was seen, without any poll noticing.
         if owner == client || self.may_have_set_key(client, node, resource, since..at) {
             return None;
         }
@@ -101,8 +101,9 @@ impl Traffic<'_> {
                 Some(Content::Withheld | Content::Reserved { .. } | Content::Foreign) => {
                     return None;
                 }
-                // A poll may have seen the deletion before its reply was logged. So skip a missing
-                // key, as well as a poll that has revealed no owner (`None`).
+                // Keep looking further back. A missing key may be the result of this very command,
+                // which a poll can see before the reply is logged. `None` is a poll that revealed
+                // no owner.
                 Some(Content::Free) | None => {}
             }
         }
@@ -142,7 +143,8 @@ impl Traffic<'_> {
         seen.chain(unseen).filter_map(|removal| self.blame_release(&removal, record)).collect()
     }
 
-    /// Returns the removal of the key in the sighting with this index, if that is its next change.
+    /// Looks at what happened next to the client's key in `self.sightings[index]`. Returns a
+    /// `Removal` if the next sighting of that key shows it gone or replaced.
     fn removal_of_seen_key(&self, index: usize) -> Option<Removal> {
         let (sighting, later) = self.sightings[index..].split_first()?;
         let Sighting { node, key: resource, .. } = *sighting;
@@ -161,7 +163,8 @@ impl Traffic<'_> {
         Some(Removal { node, resource, owner, during: last_seen..=next.until, expiry })
     }
 
-    /// Returns the removal of the key that this command has set, if no poll came in time to see it.
+    /// Returns a `Removal` if `set` is a successful `SET NX` whose token no poll ever saw. Its key
+    /// must have vanished before the next poll.
     fn removal_of_unseen_key(&self, set: &LoggedCommand) -> Option<Removal> {
         let token = set.command.args().get(2)?.as_slice();
         let is_unseen = self.key_kind == Keys::Owned && !self.stored_values.contains(token);
@@ -178,7 +181,8 @@ impl Traffic<'_> {
         })
     }
 
-    /// Describes the release of another client, if nothing else can explain the removal.
+    /// Finds a release by another client that caused `removal`, and describes it. Returns `None` if
+    /// there is no such release, or if anything else can explain the removal.
     fn blame_release(&self, removal: &Removal, record: &Record) -> Option<ForeignWrite> {
         let Removal { node, resource, owner, ref during, expiry } = *removal;
         let commands = self.log.iter().filter(|logged| {
@@ -227,8 +231,8 @@ impl Traffic<'_> {
         Some((*seen, description))
     }
 
-    /// Returns the time by which the node had run a command. In a transaction, that takes until
-    /// `EXEC`.
+    /// Returns the time by which the node had run a command, or `None` if there was no reply. For a
+    /// command that was queued in a transaction, that is the time of the reply to `EXEC`.
     fn finished_at(&self, logged: &LoggedCommand) -> Option<Duration> {
         if !is_queued(logged) {
             return logged.answered;
@@ -290,8 +294,8 @@ fn latest_hold<'a>(logged: &LoggedCommand, record: &'a Record) -> Option<&'a Hol
     (hold.at <= logged.seen).then_some(hold)
 }
 
-/// Returns `true` if an activity overlaps `time`. `None` means that it never started, or never
-/// ended.
+/// Returns `true` if the interval from `start` to `end` overlaps `time`. A `start` of `None` means
+/// that it never began, and an `end` of `None` that it never ended.
 fn overlaps(
     start: Option<Duration>,
     end: Option<Duration>,

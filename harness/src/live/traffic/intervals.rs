@@ -27,7 +27,8 @@ pub(super) struct KeyInterval<'a> {
     pub(super) sighting: &'a Sighting,
 }
 
-/// Which of the clients' nodes a server acted as, and when.
+/// The node that a polled server stood for from the clients' point of view, and for how long. After
+/// a failover, the replica stands for node 0.
 struct Role {
     node: usize,
     during: Range<Duration>,
@@ -66,7 +67,8 @@ impl<'a> Traffic<'a> {
         certain
     }
 
-    /// Returns the interval of each sighting, sorted by start. Gaps are not taken out.
+    /// Returns the interval of each sighting, sorted by start. Unlike `certain_intervals`, this
+    /// does not cut out the gaps in which a command may have changed the key.
     pub(super) fn key_intervals(&self) -> Vec<KeyInterval<'a>> {
         let mut intervals = Vec::new();
         for (index, sighting) in self.sightings.iter().enumerate() {
@@ -99,7 +101,8 @@ impl<'a> Traffic<'a> {
         Some(Role { node: server, during: Duration::ZERO..replaced_at.unwrap_or(Duration::MAX) })
     }
 
-    /// Returns the gaps by node and resource, sorted by start.
+    /// Returns the *gaps* by node and resource, sorted by start. A gap is an interval in which a
+    /// key's content is uncertain, because a command may have changed it.
     ///
     /// Each lasts from when a command for the key was forwarded to the first poll after its reply.
     fn gaps(&self) -> HashMap<(usize, usize), Vec<Range<Duration>>> {

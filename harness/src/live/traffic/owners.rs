@@ -49,8 +49,8 @@ impl Keys {
 }
 
 impl Traffic<'_> {
-    /// Classifies the keys of the run. If most keys have no known owner, all count as anonymous,
-    /// because the rest may match a token by chance.
+    /// Decides whether the run's keys identify their owners. If most sightings have no known owner,
+    /// the result is `Keys::Anonymous`: the few that match a token may do so by chance.
     pub(super) fn classify_keys(&self) -> Keys {
         let mut owned = 0;
         let mut anonymous = 0;
@@ -68,8 +68,8 @@ impl Traffic<'_> {
         }
 
         match (owned, anonymous) {
-            // Keys were set, but expired before any poll saw them. Return `Owned`, so that the
-            // checks stay enabled and find that bug.
+            // Keys were set, but expired before any poll saw them, which is a bug of the client.
+            // Return `Owned`, because `Absent` would disable the checks that find this bug.
             (0, 0) if self.has_set_any_key() => Keys::Owned,
             (0, 0) => Keys::Absent,
             _ if anonymous > owned => Keys::Anonymous,
@@ -118,8 +118,8 @@ impl Traffic<'_> {
         if self.key_kind == Keys::Owned
             && let Some(TokenUse { client, acquire, last_run, .. }) = self.owner_of(sighting)
         {
-            // If no command has reached a node, the start of the run stands in for the time of the
-            // last command.
+            // `last` is when a node last ran a command with this token. If none has, use zero, the
+            // start of the run.
             return Some(Content::Key { client, acquire, last: last_run.unwrap_or_default() });
         }
         if is_set_by_harness(value) {

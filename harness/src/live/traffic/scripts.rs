@@ -10,15 +10,16 @@ use super::tokens::contains;
 use crate::live::proxy::Command;
 use crate::live::record::{Acquire, End};
 
-/// The arguments of a call, without the token and any argument that contains the lock's key.
+/// The arguments of a command, without the token and any argument that contains the lock's key. Two
+/// calls of the same kind have the same pattern, even for different locks.
 type Pattern<'a> = Vec<&'a [u8]>;
 
 pub(super) struct Scripts<'a> {
     traffic: &'a Traffic<'a>,
     /// The script sources that the clients have sent, by SHA.
     sources: HashMap<Vec<u8>, &'a [u8]>,
-    /// The patterns with which the clients release locks, learned from the last call of each
-    /// confirmed release.
+    /// The patterns of the commands with which the clients release locks. Each comes from the last
+    /// command of a release that the client confirmed.
     of_releases: HashSet<Pattern<'a>>,
 }
 
@@ -33,14 +34,16 @@ impl<'a> Scripts<'a> {
         scripts
     }
 
-    /// Returns `true` if a command can only delete, or is what the clients send to release a lock.
+    /// Returns `true` if `command` is a deletion: `DELEX` or `DELIFEQ`, a script that can only
+    /// delete, or a command with the pattern of a known release.
     pub(super) fn deletes(&self, command: &'a Command) -> bool {
         let is_release = self.pattern_of(command).is_some_and(|it| self.of_releases.contains(&it));
         let is_by_name = command.is("DELEX") || command.is("DELIFEQ");
         is_release || is_by_name || self.script_of(command).is_some_and(only_deletes)
     }
 
-    /// Returns `true` if two commands are the same call, even if only one has the script's source.
+    /// Returns `true` if two commands have the same `Pattern`. `EVAL` with a script's source
+    /// matches `EVALSHA` with its hash.
     pub(super) fn is_same_call(&self, one: &'a Command, other: &'a Command) -> bool {
         self.pattern_of(one) == self.pattern_of(other)
     }

@@ -17,7 +17,8 @@ use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
 use crate::live::record::{Acquire, End, Hold};
 
 impl Traffic<'_> {
-    /// Undoes the stretching of a lock's validity if the client ended the lock by a timer.
+    /// Restores the validity that the client claimed, if one of its timers has ended the lock. To
+    /// emulate a slow client clock, the harness has recorded a longer (*stretched*) validity.
     pub(in crate::live) fn unstretch_if_ended_by_timer(&self, acquire: &mut Acquire) {
         let Acquire { client, resource, .. } = *acquire;
         let End::Granted(hold) = &mut acquire.end else { return };
@@ -46,12 +47,13 @@ impl Traffic<'_> {
 /// Returns the time from the end of validity that the client claimed to the stretched end.
 fn between_ends(hold: &Hold, speed: f64) -> Range<Duration> {
     let stretched_end = hold.max_until();
-    // The claims reach the harness through a pipe, whose delay blurs both ends by up to `PIPE`.
+    // Widen the interval by `PIPE` at both ends, because the client's reports reach the harness
+    // with up to that delay.
     unstretched_end(hold, speed).saturating_sub(PIPE)..stretched_end + PIPE
 }
 
-/// Restores the claims of a lock: the claim of its grant, and the claim of each successful
-/// extension.
+/// Converts the stretched validity of the grant, and of each successful extension, back to the
+/// validity that the client claimed.
 fn unstretch_claims(hold: &mut Hold, speed: f64) {
     hold.until = unstretch(hold.at, hold.until, speed);
     for extension in &mut hold.extensions {

@@ -14,7 +14,8 @@ use crate::live::proxy::LoggedCommand;
 use crate::live::record::Acquire;
 
 impl<'a> Traffic<'a> {
-    /// Returns the latest use of a token for this resource that had begun at that time.
+    /// Returns the acquire that was using `token` for `resource` at the time `at`. If several
+    /// acquires had sent the token by then, returns the latest.
     pub(super) fn token_use_at(
         &self,
         token: &[u8],
@@ -41,7 +42,8 @@ impl<'a> Traffic<'a> {
             match last_use {
                 // The current acquire sends its token again, for example to another node.
                 Some(usage) if usage.acquire == current_acquire => usage.include(command),
-                // The current acquire has moved on to another token, so this command is late.
+                // The current acquire has its own fresh token, so this is a late command of the
+                // earlier acquire.
                 Some(usage) if acquires_with_fresh_token.contains(&(client, current_acquire)) => {
                     usage.include(command)
                 }
@@ -119,7 +121,8 @@ impl TokenUse {
     }
 }
 
-/// Returns the acquires that were the first to send some token, each as its client and its number.
+/// Returns the acquires that have sent a token which no earlier command contained. Each is
+/// identified by its client and its number.
 fn acquires_with_fresh_token(commands: &[TokenCommand<'_>]) -> HashSet<(usize, u32)> {
     let mut known_tokens = HashSet::new();
     let mut acquires = HashSet::new();

@@ -15,7 +15,8 @@ const NONCE_BYTES: usize = 32;
 const RESERVED_ATTEMPT: &[u8] = b"00000000";
 
 impl<'a> Traffic<'a> {
-    /// Returns the argument that was seen in a key, or else the first that could be a token.
+    /// Guesses the token among the arguments of `command`. Prefers an argument that a poll has seen
+    /// as a key's value, and falls back to the first argument that looks like a token.
     pub(super) fn token_in_command(&self, command: &'a Command) -> Option<&'a [u8]> {
         // Skip `EVAL script numkeys`, or just the name of any other command.
         let is_script = ["EVAL", "FCALL"].iter().any(|prefix| command.name().starts_with(prefix));
@@ -29,7 +30,8 @@ impl<'a> Traffic<'a> {
     /// Returns `true` if an argument is long enough for a token, and is neither a number nor a key.
     fn could_be_token(&self, argument: &[u8]) -> bool {
         let is_number = argument.iter().all(u8::is_ascii_digit);
-        // Libraries derive the names of their other keys and channels from the key of the lock.
+        // Rule out any argument that contains a lock's key: libraries derive the names of their
+        // other keys and channels from it.
         let is_key = argument.starts_with(b"redlatch:")
             || self.keys.iter().any(|key| contains(argument, key.as_bytes()));
         argument.len() >= MIN_TOKEN_BYTES && !is_number && !is_key

@@ -13,7 +13,8 @@ pub(super) enum Write {
 }
 
 impl Write {
-    /// Returns `None` if `command` leaves `key` alone, guards the write itself, or is a script.
+    /// Classifies how `command` changes `key`. Returns `None` if it leaves the key alone, if the
+    /// write is conditional (as with `SET NX`), or if the command is a script.
     pub(super) fn of(command: &Command, key: &str) -> Option<Self> {
         let count = command.args().len();
         let is_key = |index| command.arg(index) == key;
@@ -42,7 +43,7 @@ impl Write {
     }
 }
 
-/// The state of one connection.
+/// Tracks `WATCH` and `MULTI` on one connection, to tell whether a transaction guards a write.
 #[derive(Default)]
 struct Transaction {
     is_watching: bool,

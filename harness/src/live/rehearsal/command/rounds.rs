@@ -33,8 +33,8 @@ use crate::plan::FaultKind;
 /// The minimum backoff between two rounds of faults.
 const MIN_BACKOFF: Duration = Duration::from_millis(500);
 
-/// The backoff after a round is this factor times the length of that round or the previous backoff,
-/// whichever is longer.
+/// How fast the backoff between rounds grows. The next backoff is this factor times the longer of
+/// the last round and the last backoff.
 const BACKOFF_FACTOR: u32 = 2;
 
 /// How long the key observer needs to see a new key: one poll to learn of the key, and one to read
@@ -44,19 +44,21 @@ const OBSERVER_DELAY: Duration = POLL_INTERVAL.saturating_mul(2);
 /// The pause between two searches for a held lock.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A clock jumps by at least the whole seconds that the victim has left, plus this margin.
+/// A clock jump has to make the victim's key expire. So it is at least the key's remaining ttl,
+/// rounded down to whole seconds, plus this margin.
 const JUMP_MARGIN_SECS: i64 = 2;
 
 const MICROS_PER_SEC: i64 = 1_000_000;
 
-/// How long the first command is held back, so that the faults affect even a program that takes a
-/// single lock. It is far below the timeouts of clients.
+/// How long the proxies hold back the program's first command while the faults begin. This lets the
+/// faults affect even a program that takes a single lock. The delay is far below the timeouts of
+/// clients.
 const HEAD_START: Duration = Duration::from_millis(10);
 
 /// The reply of `PTTL` for a key that never expires.
 const NO_TTL: i64 = -1;
 
-/// Returns the time that a key has left, and a digest of its value, whatever its type.
+/// A script that returns a key's `PTTL` and a digest of its value, whatever the key's type.
 const READ_TTL_AND_DIGEST: &str =
     "return {redis.call('PTTL', KEYS[1]), redis.sha1hex(redis.call('DUMP', KEYS[1]) or '')}";
 
@@ -94,8 +96,9 @@ impl<'a> Rounds<'a> {
         activity: watch::Sender<Activity>,
         trigger: Trigger,
     ) -> Self {
-        // Leave out `OccupyKey`. It denies a holder a node's vote by setting the key first, but the
-        // keys are not known yet. `VictimSearch` deletes the holder's key from that node instead.
+        // Leave out `OccupyKey`. That fault keeps a holder from getting a node's vote by setting
+        // the key first, but the program's keys are not known in advance. `VictimSearch` deletes
+        // the holder's key from that node instead.
         let mut faults = plan.faults.clone();
         faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
 
@@ -116,7 +119,8 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Intercepts the commands that trigger the faults, so that they cannot outrun the faults.
+    /// Makes the proxies hold back or drop the commands that trigger the faults, so that those
+    /// commands cannot reach the nodes before the faults are in effect.
     pub(super) fn intercept_first_commands(&mut self) {
         // Don't intercept if the faults wait for a victim: the commands have to pass, or no lock
         // would be granted.
@@ -188,11 +192,11 @@ impl<'a> Rounds<'a> {
         Some(victim.key)
     }
 
-    /// Waits for a victim that the observer has had time to see. Otherwise the report's timeline
-    /// would lack the very lock that the fault destroys.
+    /// Waits until the program holds a lock whose key the observer has had time to poll. Without
+    /// this wait, the report's timeline would lack the very lock that the fault destroys.
     async fn wait_for_observed_victim(&self) -> Victim {
-        // Before the first hit, always give the observer time: even a key that is already in the
-        // timeline may not have been polled yet.
+        // Until a fault has hit a lock, wait for the observer even if the key is already in the
+        // timeline: it may not have been polled yet.
         if self.log.hit_keys.is_empty() {
             let victim = self.wait_for_victim().await;
             self.add_to_timeline(&victim.key);
@@ -225,15 +229,16 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Searches once for a held lock, and reduces it to a bare majority if the plan asks for that.
+    /// Searches once for a held lock. If the plan has `OccupyKey` faults, also deletes the lock's
+    /// key from their nodes, which leaves the holder a bare majority.
     async fn find_victim(&self) -> Option<Victim> {
         let activity = self.activity.borrow().clone();
         let search = self.victim_search.clone();
         spawn_blocking(move || search.find_and_weaken(&activity)).await.ok().flatten()
     }
 
-    /// Lengthens each clock jump beyond `left`, the time that the victim has left. The plan cannot
-    /// do that itself, because it does not know the program's ttl.
+    /// Lengthens each clock jump so that it exceeds `left`, the remaining ttl of the victim. The
+    /// planned jump may be too short, because the plan does not know the program's ttl.
     fn lengthen_clock_jumps(&mut self, left: Duration) {
         for fault in &mut self.faults {
             if let FaultKind::Jump { by_us } = &mut fault.kind {
@@ -288,7 +293,8 @@ impl<'a> Rounds<'a> {
         Ok(())
     }
 
-    /// Aims the faults at the commands of locks, and at the victim if there is one.
+    /// Builds the context for one round. It restricts per-command faults to lock commands, and
+    /// names the key of `victim`, if any, as the target of the faults.
     fn prepare_injection(&self, victim: Option<&Key>) -> FaultContext {
         let Rehearsal { nodes, network, .. } = self.cluster;
         let keys: Vec<_> = victim.iter().map(|key| key.name.clone()).collect();
@@ -375,8 +381,8 @@ impl RoundLog {
         )
     }
 
-    /// Attributes the polls of the replica to node 0, which it has replaced. Drops the polls from
-    /// before the failover, when the program could not reach the replica.
+    /// Relabels the replica's sightings as sightings of node 0, which the replica has replaced.
+    /// Drops its sightings from before the failover, when the program could not reach it.
     pub(super) fn merge_replica_sightings(&self, sightings: &mut Vec<Sighting>, node_count: usize) {
         sightings.retain_mut(|sighting| {
             // Keep the sightings of regular nodes. The replica has the index after the last node.
@@ -490,8 +496,9 @@ impl VictimSearch {
         Self { nodes: nodes.to_vec(), spare_nodes, has_clock_jump }
     }
 
-    /// Finds the latest held lock that the first node has, and deletes it from the spare nodes if
-    /// the holder keeps a majority without them. Blocks while it queries the nodes.
+    /// Finds the most recently used lock that is held, and whose key is on the first node. Deletes
+    /// that key from the spare nodes, if the holder keeps a majority without them. Blocks while it
+    /// queries the nodes.
     fn find_and_weaken(&self, activity: &Activity) -> Option<Victim> {
         activity
             .latest_locks
@@ -502,7 +509,8 @@ impl VictimSearch {
             .find_map(|key| self.weaken_if_held(key, activity.majority()))
     }
 
-    /// Makes a victim of `key`, if both the first node and a majority have it.
+    /// Returns `key` as a victim if it exists on a majority of nodes, including the first. Also
+    /// deletes it from the spare nodes, if the holder keeps its majority without them.
     fn weaken_if_held(&self, key: &Key, majority: usize) -> Option<Victim> {
         let StoredValue { ttl, digest } = self.read_destructible(self.nodes.first()?, key)?;
 
@@ -537,7 +545,8 @@ impl VictimSearch {
         })
     }
 
-    /// Deletes the value with this digest. Returns `None` if a node fails.
+    /// Deletes `key` from each spare node on which its value still has this digest. Returns `None`
+    /// if a node fails.
     fn delete_from_spare_nodes(&self, key: &Key, digest: &str) -> Option<()> {
         let delete = ["EVAL", DELETE_IF_SAME, "1", &key.name, digest];
         for node in &self.spare_nodes {
@@ -547,7 +556,8 @@ impl VictimSearch {
     }
 }
 
-/// Returns `None` if the key is missing, or the node is unresponsive.
+/// Reads the ttl and the digest of `key` from `node`. Returns `None` if the key is missing, or the
+/// node is unresponsive.
 fn read_key(node: &Arc<dyn Node>, key: &Key) -> Option<StoredValue> {
     let (ttl_ms, digest): (i64, String) =
         node.query_in(key.database, &["EVAL", READ_TTL_AND_DIGEST, "1", &key.name]).ok()?;
@@ -560,10 +570,11 @@ fn read_key(node: &Arc<dyn Node>, key: &Key) -> Option<StoredValue> {
     Some(StoredValue { ttl: Some(ttl), digest })
 }
 
-/// Returns `true` if the plan denies the holder the vote of this node.
+/// Returns `true` if the plan has an `OccupyKey` fault for this node, so that the holder must not
+/// have the node's vote.
 ///
-/// In other runs, `OccupyKey` does that by setting the key before the client does. The keys of the
-/// user's program are not known in advance, so here they are deleted afterwards instead.
+/// In other runs, `OccupyKey` sets the lock's key before the client does. The keys of the user's
+/// program are not known in advance, so a rehearsal deletes the holder's key from the node instead.
 fn is_spare(node: usize, plan: &Plan) -> bool {
     plan.faults.iter().any(|fault| fault.kind == FaultKind::OccupyKey && fault.target.is_node(node))
 }

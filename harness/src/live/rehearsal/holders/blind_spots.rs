@@ -13,7 +13,8 @@ use crate::live::rehearsal::guess::{Arguments, Role, Scripts, is_script};
 const REMEDY: &str = "can delete the next holder's lock. Give each acquire a new token, and \
                       delete the key only if it still has that token.";
 
-/// Why the holders of a lock are unknown. The most useful explanation comes first.
+/// A reason why the harness may have missed a second holder. The variants are ordered from the most
+/// to the least useful explanation, and the first that applies is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::live::rehearsal) enum BlindSpot {
     PlainDelete,
@@ -39,7 +40,7 @@ impl BlindSpot {
                     "{key:?} is released by a script that gets no token. Such a release {REMEDY}"
                 )
             }
-            // Give no advice here: a correct holder may just stop when its renewal is rejected.
+            // Don't append `REMEDY`: a correct holder may send no release after a rejected renewal.
             Self::NoRelease => format!(
                 "A holder lost {key:?} and sent no release with its token, so the harness does not \
                  know when its work ended."
@@ -126,8 +127,9 @@ impl Lock<'_> {
         }
     }
 
-    /// Returns `true` if the lock seems to be released with `DEL` or `UNLINK`. If any holder has
-    /// ended its hold with its token, such a command is more likely a test's cleanup.
+    /// Returns `true` if the lock seems to be released with a plain `DEL` or `UNLINK`. Returns
+    /// `false` if any holder has ended its hold with a command that contains its token: a plain
+    /// deletion is then more likely a test's cleanup.
     fn is_released_by_plain_delete(&self, grants: &[&LoggedCommand]) -> bool {
         let polled = self.tokens.iter().map(|token| token.first_seen());
         let Some(first) = polled.chain(grants.iter().map(|grant| grant.seen)).min() else {
@@ -149,9 +151,10 @@ impl Lock<'_> {
 
     /// Returns `true` if a majority of the nodes has granted the lock twice with one value.
     ///
-    /// Repairs must not count. Over time, a holder may repair every node with `SET NX`, but it
-    /// repairs only a minority after each renewal. So each script call that contains the value
-    /// resets the count for that value.
+    /// A *repair* must not count as a second grant. In a repair, a holder whose renewal finds its
+    /// key missing on a node sets it again with `SET NX`. Over time it may repair every node, but
+    /// only a minority after each renewal. So the count for a value restarts at each script call
+    /// that contains the value.
     fn repeats_value(&self) -> bool {
         let mut seen = HashSet::new();
         let mut repeats: Vec<&LoggedCommand> = Vec::new();
@@ -169,8 +172,8 @@ impl Lock<'_> {
         false
     }
 
-    /// Returns `true` if the next token appeared while the holder may still have relied on its
-    /// lock.
+    /// Returns `true` if the end of `hold` is unknown, and another token appeared before its
+    /// expiry. The holder may still have relied on its lock at that time.
     fn may_outlast_next_grant(&self, hold: &Hold<'_>) -> bool {
         let lease = hold.time.start..hold.expiry;
         let is_successor = |token: &&Token<'_>| {
@@ -189,7 +192,7 @@ impl Lock<'_> {
         self.has_majority(rivals.copied())
     }
 
-    /// Returns `true` if these grants have stored some value on a majority of the nodes.
+    /// Returns `true` if `grants` have stored one and the same value on a majority of the nodes.
     fn has_majority<'a>(&self, grants: impl Iterator<Item = &'a LoggedCommand>) -> bool {
         let mut nodes_by_value: HashMap<&[u8], HashSet<usize>> = HashMap::new();
         for grant in grants {

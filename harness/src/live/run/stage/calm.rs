@@ -27,8 +27,8 @@ use crate::live::workload::Worker;
 
 /// How many tests run at a time. Each starts one or two processes.
 const MAX_CONCURRENT_TESTS: usize = 4;
-/// The maximum ttl of locks that a test lets expire. It keeps their keys distinguishable from the
-/// keys of locks that must not expire.
+/// The maximum ttl of a lock that a test lets expire. Other locks must not expire during a test,
+/// and this cap keeps the keys of the two kinds distinguishable by their ttl.
 const MAX_SHORT_TTL: Duration = Duration::from_secs(8);
 /// How many ttls a reply may take. Many clients derive their timeouts from the ttl.
 const REPLY_TTLS: u32 = 2;
@@ -121,7 +121,8 @@ impl Stage<'_> {
             reply_timeout: short_ttl * REPLY_TTLS + REPLY_MARGIN,
             start_timeout: self.max_start(),
             start_time: Duration::ZERO,
-            // Leftover keys do not block the next holder as long as a majority is free.
+            // Tolerate leftover keys on a minority of nodes: the next holder can still get a
+            // majority.
             max_leftover_keys: record.nodes - nodes.majority(),
             nodes,
             // The test of `start` fills this in with the client's description of itself.
@@ -182,8 +183,9 @@ impl Stage<'_> {
             return second;
         }
 
-        // Break the tie with a third attempt, at the original ttl. A holder that reports losses
-        // only after a fixed timeout may pass with the longer ttl, but fails this attempt again.
+        // The first attempt failed and the second passed, so a third decides. It uses the original
+        // ttl again: a holder that reports losses only after a fixed timeout may pass with the
+        // doubled ttl, but fails with the original one.
         match self.attempt(rule, 3, ttl).await {
             third @ Ok(Outcome::LibraryBug(..)) => third,
             Ok(_) | Err(_) => second,
@@ -205,7 +207,8 @@ impl Stage<'_> {
     }
 }
 
-/// Makes the first attempt at each rule of the protocol. The results have the order of the table.
+/// Makes the first attempt at each protocol rule, several at a time. The results are in the order
+/// of `RULES`.
 async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
     // The other tests depend on `start`, so retry it immediately.
     let mut started = START.check(trial).await;
@@ -226,8 +229,10 @@ async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
     RULES.iter().filter_map(|rule| Some((rule, results.remove(rule.name)?))).collect()
 }
 
-/// Combines two attempts at a rule. The second decides, with one exception: if the first found a
-/// persistent bug and the second passed, the rule is skipped. A stall can hide such a bug too.
+/// Combines two attempts at a rule. Normally the second attempt decides.
+///
+/// The exception is a bug with `Excuse::Freeze` in the first attempt, followed by a pass. The rule
+/// is then skipped, because a stall may just as well have hidden the bug in the second attempt.
 fn weigh_attempts(first: &RuleResult, second: RuleResult) -> RuleResult {
     match (first, &second) {
         (Ok(Outcome::LibraryBug(_, Excuse::Freeze, _)), Ok(Outcome::Passed)) => {
@@ -247,9 +252,10 @@ fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
         Ok(Outcome::Passed | Outcome::Note(_)) => return None,
         Ok(Outcome::LibraryBug(harm, excuse, seen)) => violation(rule, harm, excuse, story(&seen)),
         Ok(Outcome::SuspectedBug(harm, seen)) => warning(rule, harm, story(&seen)),
-        // Ignore an unsupported op if the rule needs a capability, which the client has just not
-        // declared. Other rules report the error: no capability declares their op, so a failure of
-        // the op looks the same as an unknown op.
+        // The client does not support an op that the rule uses. If the rule needs a capability,
+        // ignore that: the client has just not declared it. For any other rule, report the error
+        // below. No capability declares that rule's op, so a broken op looks the same as an unknown
+        // one.
         Err(RuleError::Unsupported(_)) if rule.needs.is_some() => return None,
         Err(error) => {
             // If the error shows no bug in the library, for example because only the adapter is at
@@ -265,7 +271,8 @@ fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
 }
 
 fn judge_renewal(results: Results) -> Vec<Entry> {
-    // One note is enough for a client that never renews.
+    // If no rule could be tested, as with a client that never renews, return one note instead of
+    // one per rule.
     if results
         .iter()
         .all(|(_, it)| matches!(it, Err(RuleError::Unsupported(_) | RuleError::NoKey(_))))
@@ -309,8 +316,8 @@ fn violation(rule: &Rule, harm: Harm, excuse: Excuse, story: String) -> Found {
     Found::new(finding, excuse).caused_by(Cause::Rule(rule.name))
 }
 
-/// Creates a warning that `rule` has revealed. Its excuse does not matter, because a warning never
-/// causes a rerun. The rule's trial has already had a second attempt.
+/// Creates a warning that `rule` has revealed. The `Excuse` is arbitrary: it decides whether a run
+/// is repeated, and a warning never causes that. The rule itself has already had a second attempt.
 fn warning(rule: &Rule, harm: Harm, story: String) -> Found {
     violation(rule, harm, Excuse::ShortStall, story).only_suspected()
 }

@@ -23,7 +23,8 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt>
         return Some(doubt);
     }
 
-    // The other rules check whether a safety violation may have been overlooked on real servers.
+    // The remaining checks ask whether a run on real servers has overlooked a safety violation.
+    // Skip them if the run was simulated, or has found such a violation.
     let is_known_unsafe = findings.iter().any(|finding| finding.problem == Problem::Violated);
     if is_known_unsafe || run.context.is_simulated() {
         return None;
@@ -33,8 +34,8 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt>
         return Some(doubt);
     }
 
-    // Skip the remaining checks if the keys do not show which client owns them: a run without
-    // stalls would not prove more.
+    // Skip the remaining checks if the keys do not show which client owns them. Such a run would
+    // prove no more without stalls, so there is no point in repeating it.
     if run.context.keys != Keys::Owned {
         return None;
     }
@@ -89,7 +90,8 @@ fn key_lost_too_late(run: &FinishedRun<'_>) -> Option<Doubt> {
     let faults = run.plan.faults.iter().zip(&run.record.faults);
     let mut possibly_late =
         faults.filter(|(fault, _)| fault.target == Target::Node(0) && may_be_late(run, fault));
-    // Check only the last such fault. Any earlier ones only prepare the loss.
+    // Check only the last of these faults, which causes the loss of the key. Any earlier ones only
+    // prepare for it.
     let (fault, injected) = possibly_late.next_back()?;
 
     let fault_span = injected.began?..injected.ended?;
@@ -99,7 +101,8 @@ fn key_lost_too_late(run: &FinishedRun<'_>) -> Option<Doubt> {
     Some(Doubt::other(format!("the hold of c0 ended before the fault took effect ({fault})")))
 }
 
-/// Returns `true` if `fault` can have taken effect long after the grant.
+/// Returns `true` if `fault` may have taken effect long after the grant that it was meant to
+/// follow.
 fn may_be_late(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     // A failover always takes a while.
     if fault.kind == FaultKind::Failover {
@@ -128,13 +131,14 @@ fn has_hit_holder(record: &Record, fault: Range<Duration>) -> bool {
 /// expiry.
 fn has_noticed_fault(hold: &Hold, fault_start: Duration) -> bool {
     let Some(reported_at) = hold.lost else { return false };
-    // The grant spent up to `PIPE` in the client's pipe, so the recorded expiry may be that late.
+    // The lease may have ended up to `PIPE` before `hold.until`, because the harness read the grant
+    // with a delay.
     let earliest_expiry = hold.until.saturating_sub(PIPE);
     fault_start < reported_at && reported_at < earliest_expiry
 }
 
-/// Returns `true` if the harness knew the key's state on node 0 during `span`, at least for the
-/// `SHORTEST` interval that the judge considers.
+/// Returns `true` if the harness knew the state of the first resource's key on node 0 for at least
+/// `SHORTEST` within `span`. The judge ignores shorter intervals.
 fn was_key_observed(record: &Record, span: Range<Duration>) -> bool {
     let mut states = record.key_states(0).filter(|state| state.resource == 0);
     states.any(|state| {
@@ -144,7 +148,8 @@ fn was_key_observed(record: &Record, span: Range<Duration>) -> bool {
     })
 }
 
-/// Returns why the run is inconclusive, if stalls have spoiled its measurements.
+/// Returns why the run is inconclusive, if stalls have kept the harness from measuring the validity
+/// of a lock.
 ///
 /// A client that overstates its validity relies on its lock for a few milliseconds too long. To see
 /// that, the harness needs a lock that is held until it expires, and exact times at both ends of
@@ -165,10 +170,12 @@ fn validity_hidden_by_stalls(run: &FinishedRun<'_>) -> Option<Doubt> {
     Some(Doubt::too_busy_to("measure the validity of a lock"))
 }
 
-/// Returns the longest stall under which most of an overstated validity is still observable.
+/// Returns the longest stall that cannot hide an overstated validity, because most of the excess
+/// remains observable. Normally that is `MIN_STALL`, stretched by the run's scale.
 ///
-/// On a slow link, a faulty client overstates its validity by one link delay. That delay grows less
-/// than the scale does, so the result is also limited to a third of it.
+/// On a slow link, a faulty client overstates its validity by one link delay. The scale stretches
+/// that delay less than it stretches `MIN_STALL`, so the result is also capped at a third of the
+/// delay.
 fn max_harmless_stall(run: &FinishedRun<'_>) -> Duration {
     let delays = run.plan.faults.iter().filter_map(|fault| {
         let FaultKind::Slow { by_us } = fault.kind else { return None };
@@ -177,10 +184,11 @@ fn max_harmless_stall(run: &FinishedRun<'_>) -> Duration {
     delays.map(|delay| delay / 3).fold(run.scale.of(MIN_STALL), Duration::min)
 }
 
-/// Returns `true` if every lock that was held until it expired had a stall above `limit` at a
-/// critical time.
+/// Returns `true` if stalls have kept the harness from measuring any lock that was held until it
+/// expired. A lock cannot be measured if a stall longer than `limit` overlaps its `critical_spans`.
 ///
-/// Extended locks count separately, because a client may get only their validity wrong.
+/// Extended locks and other locks are checked separately, and each kind needs a measurement: a
+/// client may compute the validity wrongly only for extensions.
 fn is_validity_unmeasurable(
     record: &Record,
     scale: Scale,
@@ -212,7 +220,8 @@ fn was_held_until_expiry(hold: &Hold, ttl: Duration) -> bool {
     released_at + early_report_margin > expiry
 }
 
-/// Returns the two critical spans of the diagram above, for the last lease of a hold.
+/// Returns the two spans in which a stall distorts the measurement of a hold's last lease: the
+/// attempt that got the lease, and its expiry. See the diagram at `validity_hidden_by_stalls`.
 fn critical_spans(
     acquire: &Acquire,
     hold: &Hold,

@@ -36,7 +36,8 @@ pub(super) fn find_doubt(run: &FinishedRun<'_>, judgement: &Judgement) -> Option
         .or_else(|| blind_spots::find(run, &judgement.findings))
 }
 
-/// Each client has to get a lock on healthy nodes, or no fault is injected.
+/// Checks that each client got a lock during the warm-up, on healthy nodes. If one did not, the run
+/// has injected no faults.
 fn failed_warm_up(context: &Context) -> Option<Doubt> {
     let summary = context.warm_up_error.as_ref()?;
     match last_client_error(&context.outputs) {
@@ -56,7 +57,7 @@ fn last_client_error(outputs: &[Output]) -> Option<&String> {
     Some(&last_acquire.failure.text)
 }
 
-/// Each fault has to be injected, and to have its intended effect.
+/// Checks that each fault was injected, and had its intended effect.
 fn ineffective_fault(run: &FinishedRun<'_>) -> Option<Doubt> {
     for (fault, injected) in run.plan.faults.iter().zip(&run.record.faults) {
         if let Some(injection_error) = &injected.trouble {
@@ -101,7 +102,8 @@ fn needs_evidence(run: &FinishedRun<'_>, fault: &Fault) -> bool {
 
 /// Explains why a fault has affected no client.
 fn explain_missed_fault(run: &FinishedRun<'_>, fault: &Fault, injected: &FaultRecord) -> Doubt {
-    // `OccupyKey` blocks a minority of nodes, and waits for client 0 to lock the others.
+    // `OccupyKey` blocks a minority of nodes, and waits until client 0 has got the lock from the
+    // remaining nodes. If the fault began but no grant followed, report the missing grant.
     let has_awaited_grant = fault.kind == FaultKind::OccupyKey && injected.began.is_some();
 
     if has_awaited_grant && !was_granted_during(run.record, injected) {
@@ -137,8 +139,9 @@ fn has_lock_survived_pause(record: &Record, resumed_at: Duration) -> bool {
 
     let nodes_with_key = record.count_nodes_with(|state| {
         let is_of_paused_client = matches!(state.content, Content::Key { client: 0, .. });
-        // Ignore a key that client 0 may have set again, right after it resumed. `PIPE` is the
-        // delay with which the harness reads a client's reports.
+        // Ignore a key that first appeared after the resume, or within `PIPE` before it: client 0
+        // may have set that key anew. `PIPE` is the delay with which the harness reads a client's
+        // reports.
         let was_set_before_resume = state.during.start + PIPE < resumed_at;
         let prevented_takeover = state.during.end + takeover_time > resumed_at;
         is_of_paused_client && was_set_before_resume && prevented_takeover
@@ -146,7 +149,8 @@ fn has_lock_survived_pause(record: &Record, resumed_at: Duration) -> bool {
     nodes_with_key >= record.majority()
 }
 
-/// Each client has to work until the end, unless a finding says that it crashed or hung.
+/// Checks that no client stopped with a fatal error. A crash or a hang is left out here, because it
+/// is reported as a finding.
 fn unexplained_client_failure(context: &Context, judgement: &Judgement) -> Option<Doubt> {
     for (client, output) in context.outputs.iter().enumerate() {
         let Some(error) = &output.fatal_error else { continue };
@@ -163,7 +167,8 @@ fn unexplained_client_failure(context: &Context, judgement: &Judgement) -> Optio
     None
 }
 
-/// The proxies have to log all commands, because the commands show which client owns a key.
+/// Checks that the proxies have logged all commands. The log is needed to tell which client owns a
+/// key.
 fn truncated_log(context: &Context) -> Option<Doubt> {
     if !context.is_log_truncated {
         return None;
@@ -171,7 +176,7 @@ fn truncated_log(context: &Context) -> Option<Doubt> {
     Some(Doubt::other("the log was too small for this run"))
 }
 
-/// A scenario that tests the validity of leases needs a lock that was held until it expired.
+/// Checks that some lock was held until it expired, if the scenario tests the validity of leases.
 fn untested_validity(run: &FinishedRun<'_>) -> Option<Doubt> {
     if run.scenario.focus != Focus::Validity || run.context.is_simulated() {
         return None;
@@ -185,7 +190,7 @@ fn untested_validity(run: &FinishedRun<'_>) -> Option<Doubt> {
     Some(Doubt::other(reason))
 }
 
-/// A run needs several grants, unless a client that hung explains their absence.
+/// Checks that the run had at least `MIN_GRANTS` grants, unless a hung client explains the lack.
 fn too_few_grants(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<Doubt> {
     let grants = judgement.counts.grants;
     let has_hung = judgement.findings.iter().any(|finding| finding.problem == Problem::Hung);

@@ -5,11 +5,12 @@
 
 use crate::live::finding::{Blame, Cause, Found, Harm, Problem};
 
-/// The rules that test these setup steps. Each rule's trial may rely on the rules before it.
+/// The rules that test the steps which other trials use as setup, such as an acquire or a release.
+/// Each rule's trial may rely on the rules before it in this list.
 const BASIC_RULES: [&str; 5] = ["free", "release", "key", "wait", "renewal-taken"];
 
-/// Removes the duplicates. At least one finding of each harm remains, because baselines store
-/// harms.
+/// Removes each finding that only repeats the failure of one of the `BASIC_RULES`. At least one
+/// finding of each `Harm` remains, because baselines record which harms a run has.
 pub(super) fn remove(findings: &mut Vec<Found>) {
     for name in BASIC_RULES {
         let broken = findings.iter().find(|found| found.cause == Some(Cause::Rule(name)));
@@ -26,8 +27,8 @@ fn is_echo(found: &Found, basic: &Found) -> bool {
         return false;
     }
 
-    // Only a rule's finding, or the workload's `NoLock`, can be a duplicate. Keep the workload's
-    // other findings, because their timeline shows more than the rule's description.
+    // Only a trial's finding, or a `NoLock` finding of the workload, can be a duplicate. Keep the
+    // workload's other findings: they come with a timeline, which shows more than the trial's text.
     let can_repeat = matches!(found.cause, Some(Cause::Rule(_))) || found.harm() == Harm::NoLock;
     let is_same_symptom = can_repeat && found.harm() == basic.harm() && found.cause != basic.cause;
 

@@ -69,8 +69,8 @@ pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
     }
 }
 
-/// Returns the likely cause: a recent change to another client's key, or else a validity that is
-/// too long.
+/// Returns the likely cause of `finding`. First looks for a recent command by which one client
+/// changed another client's key, and then for an overstated validity.
 fn likely_cause(finding: &Finding, run: &FinishedRun<'_>) -> Option<String> {
     let mut foreign_writes = run.context.foreign_writes.iter();
     match foreign_writes.rfind(|(at, _)| is_recent(*at, finding, run.record)) {
@@ -79,8 +79,8 @@ fn likely_cause(finding: &Finding, run: &FinishedRun<'_>) -> Option<String> {
     }
 }
 
-/// Returns `true` if an event that the harness recorded at this time may have happened before a
-/// finding. A client's message takes up to `PIPE` to pass through its pipe to the harness.
+/// Returns `true` if an event that the harness recorded at `at` may have happened before `finding`.
+/// The event may be up to `PIPE` older than `at`, because a client's messages arrive with a delay.
 fn precedes(at: Duration, finding: &Finding) -> bool {
     at <= finding.at + PIPE
 }
@@ -175,8 +175,8 @@ fn is_link_of_other_client(target: Target, finding: &Finding) -> bool {
     !concerns(finding, client.into())
 }
 
-/// Returns advice for a finding that no plain Redlock client can avoid, because the scenario makes
-/// nodes lose their data or keys, or because the holder wrote too late.
+/// Returns advice for a finding that no plain Redlock client can avoid. Such a finding arises when
+/// the scenario makes nodes lose their data or keys, or when a holder writes too late.
 const fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'static str> {
     match (finding.problem, scenario.breaks) {
         (Problem::Violated, Breaks::Memory) => Some("Only a restart guard prevents this"),
@@ -187,8 +187,8 @@ const fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'static str> 
     }
 }
 
-/// Returns a hint if the finding came late in a lease whose client reported a validity without any
-/// safety margin.
+/// Returns a hint if an overstated validity explains `finding`: a client reported the whole ttl as
+/// its validity, without a safety margin, and the finding came late in that lease.
 fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Option<&'static str> {
     // Keys that expire too soon show as a holder without a majority (`Witness`) or as two holders.
     let is_about_keys = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
@@ -200,8 +200,8 @@ fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Optio
         relies_on_whole_ttl(hold, record.ttl) && is_late_in_lease(finding.at, hold, record.ttl)
     })?;
 
-    // Blame the missing drift margin if the client's clock was slow. That prolongs the recorded
-    // lease, even if the client has correctly subtracted the duration of its call.
+    // If the client's clock was slow, blame the missing drift margin. A slow clock prolongs the
+    // recorded lease, even if the client has correctly subtracted the duration of its call.
     let has_slow_clock = plan.client_rate(acquire.client) < 0;
     Some(if has_slow_clock { NO_DRIFT_MARGIN } else { VALIDITY_FROM_GRANT })
 }

@@ -11,7 +11,8 @@ use crate::history::{Answered, Asked, Event, What};
 use crate::live::judge::{Finding, PIPE};
 use crate::live::record::{Acquire, Hold, Kept, Record};
 
-/// Describes the deletion that has caused `finding`, if there is one. `traffic` has the commands.
+/// Returns a hint if `finding` was caused by a holder that deleted its own keys after a failed
+/// extension. `traffic` has the events of all commands in the run.
 pub(super) fn describe(finding: &Finding, record: &Record, traffic: &[Event]) -> Option<String> {
     let holders = || record.holds().map(|(acquire, hold)| Holder { record, acquire, hold });
     let accused = holders()
@@ -41,14 +42,16 @@ pub(super) fn describe(finding: &Finding, record: &Record, traffic: &[Event]) ->
     })
 }
 
-/// A client with one of its locks.
+/// One granted acquire and its hold, with the record of the run. Its methods check whether the
+/// client deleted that lock's keys while it still relied on the lock.
 struct Holder<'a> {
     record: &'a Record,
     acquire: &'a Acquire,
     hold: &'a Hold,
 }
 
-/// A command of a holder that the timeline labels as a release.
+/// A command that the holder sent and a node ran, and that the timeline labels as a release. It has
+/// not necessarily deleted the key.
 struct Release {
     node: usize,
     ran_at: Duration,
@@ -56,8 +59,8 @@ struct Release {
 }
 
 impl Holder<'_> {
-    /// Describes the holder's deletions, if it relied on the lock at the time `at`, and lacked a
-    /// majority only because of those deletions.
+    /// Returns a hint if the holder still relied on its lock at the time `at`, but had lost its
+    /// majority by deleting its own keys after a failed extension.
     fn describe_loss(&self, at: Duration, traffic: &[Event]) -> Option<String> {
         let Self { record, acquire, hold } = *self;
         if at >= hold.held_until() || hold.lost.is_some_and(|lost_at| lost_at <= at) {
@@ -110,16 +113,16 @@ impl Holder<'_> {
         releases
     }
 
-    /// Returns `true` if the polls saw the holder's key before a command, and not after it. The
-    /// label "release" alone proves nothing, because a background renewal has it too.
+    /// Returns `true` if polls saw the holder's key before `release` ran, and no longer saw it
+    /// afterwards. The label "release" alone does not prove a deletion, because the timeline also
+    /// gives it to background renewals.
     fn has_key_vanished(&self, release: &Release) -> bool {
         let Release { node, ran_at, .. } = *release;
         let next = self.states(node).find(|it| it.during.end > ran_at);
         self.had_key(node, ran_at) && next.is_some_and(|it| !it.is_key_of(self.acquire))
     }
 
-    /// Returns `true` if `node` had the holder's key when the node was last polled, up to this
-    /// time.
+    /// Returns `true` if the last poll of `node` up to the time `at` found the holder's key.
     fn had_key(&self, node: usize, at: Duration) -> bool {
         let earlier = self.states(node).filter(|it| it.during.start <= at);
         earlier.last().is_some_and(|it| it.is_key_of(self.acquire))
@@ -131,8 +134,10 @@ impl Holder<'_> {
     }
 }
 
-/// Returns `true` if the reply to `release` is consistent with a deletion. A rejection counts only
-/// if no release in the run was confirmed, because some scripts always return nil.
+/// Returns `true` if `release` may have deleted the key, judging by its reply.
+///
+/// Some release scripts always return nil, which looks like a rejection. So a rejected release also
+/// counts, provided that no release in the whole run got an accepting reply.
 fn may_have_deleted(release: &Release, traffic: &[Event]) -> bool {
     let is_confirmation = |event: &Event| {
         matches!(
@@ -165,7 +170,8 @@ mod tests {
         /// The extension of c0, if it has one.
         extension: Option<Extension>,
         lost: Option<Duration>,
-        /// Whose release each node runs, when, and with which reply.
+        /// For each node, the release that it runs: the sending client, the time in ms, and the
+        /// reply.
         releases: [Option<(u8, u64, Answered)>; 3],
         /// When each node is first seen without the key of c0.
         gone_at: [u64; 3],
