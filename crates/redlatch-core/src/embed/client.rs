@@ -21,9 +21,9 @@ pub struct Client {
     endpoint: Endpoint,
     resource: String,
     config: Config,
-    /// The latest acquire. Before the first acquire, this id refers to no lock.
+    /// The lock of the latest acquire. Before the first acquire it is 0, which refers to no lock.
     lock: LockId,
-    /// Whether that lock is being acquired, held or released.
+    /// Whether `lock` is being acquired, held or released.
     is_busy: bool,
     outcome: Option<Result<Lease, Error>>,
     loss: Option<Loss>,
@@ -194,7 +194,8 @@ impl Client {
         })
     }
 
-    /// Calls the endpoint, and copies the results that the endpoint drops when it removes the lock.
+    /// Runs `call` on the endpoint, and then saves the lock's outcome, loss and events in `self`.
+    /// The endpoint forgets a lock once it is over, but the application may ask for them later.
     fn with<T>(&mut self, call: impl FnOnce(&mut Endpoint, LockId) -> T) -> T {
         let output = call(&mut self.endpoint, self.lock);
         while let Some((lock, event)) = self.endpoint.poll_event() {
@@ -205,7 +206,8 @@ impl Client {
                 self.loss = Some(loss);
             }
             if let Event::Failed { .. } | Event::Lost { .. } | Event::Released(_) = event {
-                // R17: the endpoint replaces `ZERO` with the latest time that it has seen.
+                // R17: pass `ZERO`, because there is no `now` here. The endpoint replaces it with
+                // the latest time that it has seen.
                 self.endpoint.release(Instant::ZERO, lock);
                 self.is_busy = false;
             }

@@ -26,7 +26,8 @@ use crate::{
 
 /// The minimum number of locks to remember in `found_gone`.
 const MIN_FOUND_GONE: usize = 4_096;
-/// The event queue's capacity per lock. Events are optional, so a driver may never take them.
+/// The event queue's capacity per lock. The queue is bounded, because a driver may never take the
+/// events.
 const MAX_EVENTS: usize = 4;
 /// The extra time allowed for a new connection and its first reply (R21).
 const OVERTIME: Duration = Duration::from_secs(1);
@@ -66,11 +67,12 @@ pub struct Endpoint {
     restart_guard: Option<Ttl>,
     list: NodeList,
     clock: NodeClock,
-    /// The latest instant seen.
+    /// The latest `now` that the driver has passed in.
     now: Instant,
     /// The monotonic time and the Unix time that the driver passed to the latest acquire.
     wall: (Instant, Duration),
-    /// The latest id of a lock or a request; 0 before the first lock.
+    /// The last id that was handed out. Locks and requests share this counter. It is 0 before the
+    /// first lock.
     last_id: u64,
     locks: BTreeMap<LockId, Box<Entry>>,
     admission: Admission,
@@ -95,22 +97,25 @@ struct Report {
 
 struct Entry {
     session: Session<Failure>,
-    /// `Some` until the acquire is admitted.
+    /// The acquire while it is queued in the endpoint. `None` once it has begun, or has left the
+    /// queue without an attempt.
     call: Option<Call>,
     /// How many extensions the application has requested.
     extensions: u32,
-    /// The key prefix and the resource.
+    /// The lock's Redis key: the key prefix, followed by the resource.
     key: String,
     outcome: Option<Result<Lease, Error>>,
-    /// Whether the application has yet to release the lock or to hand it over.
+    /// Whether the application still owns the lock: it has neither released it nor handed it over.
     is_owned: bool,
-    /// Whether the session has ever been quiet. Retried releases do not reset this flag.
+    /// Whether `Session::is_quiet` has been `true` at any time since the acquire was decided. The
+    /// flag stays set when the session later retries a release.
     was_quiet: bool,
     has_met_other_list: bool,
     timer: Option<Instant>,
     /// The id of the latest request to each node.
     latest_requests: Vec<Option<RequestId>>,
-    /// Nodes that may hold the lock's key, and have not been sent a release since.
+    /// Nodes that may have the lock's key, because the latest command sent to them was not a
+    /// release. An adopted lock starts with all nodes.
     unreleased: NodeSet,
 }
 
@@ -255,8 +260,10 @@ impl Endpoint {
     }
 
     /// Exports the lock as a line of text, for [`adopt`](Self::adopt), `redlatch extend` or
-    /// `redlatch release`. Until then it is neither renewed nor released. Keep the text secret:
-    /// anyone who has it can release the lock.
+    /// `redlatch release`.
+    ///
+    /// This endpoint stops renewing the lock, and does not release it. Keep the text secret: anyone
+    /// who has it can release the lock.
     ///
     /// # Errors
     /// If the lock is not held. It still has to be released then.
@@ -408,7 +415,8 @@ impl Endpoint {
         Self { restart_guard, list, clock, ..Self::on(self.nodes.clone(), self.quorum) }
     }
 
-    /// Releases a lock, and returns its outcome, which a cancelled acquire gets only now.
+    /// Releases a lock, and returns the outcome of its acquire. If the acquire was still undecided,
+    /// this call cancels it, so the outcome was not available before.
     pub(super) fn release_for_outcome(
         &mut self,
         now: Instant,
@@ -489,7 +497,8 @@ impl Endpoint {
         self.check(&key, session.config())?;
 
         if self.last_id == 0 {
-            // Start at a random id, or a late reply for another endpoint could grant a lock here.
+            // Start counting at a random id, so that two endpoints do not use the same ids.
+            // Otherwise a late reply that is meant for another endpoint could grant a lock here.
             self.last_id = fingerprint(&random) >> 2;
         }
 
@@ -524,7 +533,7 @@ impl Endpoint {
         self.locks.get(&lock).map(Box::as_ref).filter(|entry| entry.is_owned)
     }
 
-    /// Returns the driver's wall time at an instant, in microseconds.
+    /// Converts `at` to Unix time in microseconds, using the driver's latest wall-clock reading.
     fn unix_micros(&self, at: Instant) -> u64 {
         let (read_at, time) = self.wall;
         let time = time.saturating_add(at.saturating_duration_since(read_at));
@@ -545,14 +554,16 @@ impl Endpoint {
         Some(output)
     }
 
-    /// Collects the output of a lock, and admits queued acquires if that frees a slot.
+    /// Drains a lock's session, and frees the lock's slot if it is no longer needed. Then starts
+    /// the queued acquires that can get a slot.
     fn advance(&mut self, lock: LockId) {
         self.drain(lock);
         self.admission.settle(self.now, lock, self.locks.get(&lock).map(Box::as_ref));
         self.admit();
     }
 
-    /// Takes the commands, the events and the timer of a lock, and removes it if it is over.
+    /// Dispatches the commands of a lock's session, reports its events, and updates its timer.
+    /// Removes the lock if it is over.
     fn drain(&mut self, lock: LockId) {
         let Some(mut entry) = self.locks.remove(&lock) else { return };
         loop {
@@ -621,23 +632,25 @@ impl Endpoint {
         self.events.push_back(Report { lock, extensions, event });
     }
 
-    /// Explains the failure of an acquire from the replies that the `witness` lock received.
+    /// Builds the error for the failed acquire of `entry`, from the nodes' replies to `witness`.
+    /// The two locks differ if `entry` has failed in a queue, without any replies of its own.
     fn error_of(&self, entry: &Entry, witness: &Entry, cause: Cause) -> Error {
         let resource = entry.resource(&self.key_prefix);
         let Entry { session, has_met_other_list, .. } = witness;
         Error::not_acquired(resource, &self.nodes, session, cause, *has_met_other_list)
     }
 
-    /// Reports what is due for a lock that is held, such as its loss.
+    /// Fires the due timers of a held lock, so that an expired lease is reported as lost.
     fn catch_up(&mut self, now: Instant, lock: LockId) {
-        // Skip a lost lock. Its releases are held back, and a timeout would start their deadlines
-        // now, long before they are sent.
+        // Skip a lost lock. `handle_timeout` would start the deadlines of its releases now, but
+        // `drain` holds those releases back until the application calls `release`.
         if self.lease(lock).is_some() {
             self.input(now, lock, Session::handle_timeout);
         }
     }
 
-    /// Begins an extension, after which unread events of earlier extensions are not reported.
+    /// Begins an extension. From now on, `poll_event` skips the unread events of earlier
+    /// extensions.
     fn begin_extension(&mut self, now: Instant, lock: LockId, ttl: Ttl) -> Result<(), WrongPhase> {
         self.catch_up(now, lock);
         let entry = self.locks.get_mut(&lock).ok_or(WrongPhase::NotHeld)?;
@@ -680,7 +693,8 @@ impl Entry {
         self.key.strip_prefix(key_prefix).unwrap_or(&self.key)
     }
 
-    /// Returns `true` if the lease has ended, but the application may still rely on it (R12).
+    /// Returns `true` if the lock was lost, and the application has not released it yet. The
+    /// application may still be working as if it held the lock (R12).
     fn awaits_release(&self) -> bool {
         self.is_owned && matches!(self.outcome, Some(Ok(_))) && self.session.lease().is_none()
     }

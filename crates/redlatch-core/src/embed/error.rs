@@ -17,7 +17,7 @@ use crate::{Cause, Response, Session};
 pub(super) const NO_REPLY: &str = "no answer in time";
 pub(super) const UNEXPECTED: &str = "its answer is not that of a Redis server to this command";
 const MAX_QUOTED_CHARS: usize = 300;
-/// A run of this many hexadecimal digits may be part of a token.
+/// Errors mask any run of at least this many hexadecimal digits, which may be part of a token.
 const MIN_SECRET_DIGITS: usize = 12;
 
 /// The reason why a lock was not acquired, or why a setting is invalid. It contains no password and
@@ -95,15 +95,15 @@ impl Error {
         }
         message.extend(advice.into_iter().flat_map(|it| ["; ", advice_for(it)]));
 
-        // Do not report a suspension, such as an exhausted quota, as a denial. It ends the wait
-        // too, but clears without a change of settings.
+        // Do not report a suspension, such as an exhausted quota, as a denial. The session stops
+        // waiting for both, but a suspension ends without any change to the client's settings.
         let is_denied = session.is_denied() && !is_suspended;
         Self { message, cause: Some(cause), is_denied }
     }
 }
 
-/// Returns the advice for a diagnosis, without suggesting the plain dialect or a cluster client. An
-/// endpoint has neither.
+/// Returns the advice for a diagnosis. Where the general advice suggests the plain dialect or a
+/// cluster client, it is replaced, because an endpoint has neither.
 fn advice_for(diagnosis: Diagnosis) -> &'static str {
     if diagnosis == Diagnosis::OldServer {
         "fences need Redis 6.2 or later: upgrade the server"
@@ -150,10 +150,10 @@ impl Failure {
     }
 
     pub(super) fn new(error: &str, nodes: &[Node]) -> Self {
-        // Drop quoted arguments, and mask long runs of hexadecimal digits. Redis quotes the
-        // arguments of a command that it does not know, and cuts them at 128 bytes
-        // (`commandCheckExistence` in `server.c` of Redis 7.0.15). So an error can contain part of
-        // a token.
+        // Keep tokens out of the error: drop quoted arguments, and mask long runs of hexadecimal
+        // digits. When Redis does not know a command, its error quotes the arguments, cut at 128
+        // bytes (`commandCheckExistence` in `server.c` of Redis 7.0.15). So an error can contain
+        // part of a token.
         let head = error.split(", with args").next().unwrap_or_default();
         let passwords = nodes.iter().flat_map(Node::secrets);
         let head = passwords.fold(String::from(head), |text, it| text.replace(&it, "***"));
@@ -165,7 +165,9 @@ impl Failure {
             if word.len() - rest.len() < MIN_SECRET_DIGITS { ["", word] } else { ["***", rest] }
         });
 
-        // Replace control characters with spaces. Dropping them could join the halves of a secret.
+        // Replace control characters with spaces, instead of dropping them. A secret that is split
+        // by a control character has escaped the masking above, and dropping the character would
+        // rejoin it.
         let printable = |it: char| if it.is_control() { ' ' } else { it };
         let text = words.flat_map(str::chars).map(printable).take(MAX_QUOTED_CHARS);
         Self { text: text.collect(), diagnosis: Diagnosis::of(error.as_bytes()) }

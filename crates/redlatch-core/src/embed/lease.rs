@@ -23,7 +23,8 @@ pub struct LeaseText {
     pub token: Token,
     pub fence: Option<u64>,
     pub ttl_ms: u64,
-    /// Wall-clock time, rounded down, so that the lease does not grow.
+    /// The end of the lease, in Unix milliseconds. It is rounded down, so that a hand-over never
+    /// lengthens the lease.
     pub valid_until_ms: u64,
 }
 
@@ -40,7 +41,8 @@ impl LeaseText {
 
         let field = |word: &str| {
             let (name, value) = word.split_once('=')?;
-            // Reject a `%` that begins no valid escape: each escape decodes 3 bytes to 1.
+            // Reject a `%` that begins no valid escape. A valid escape shrinks from 3 bytes to 1,
+            // so the decoded value must be 2 bytes shorter for each `%`.
             let bytes = decode(value);
             let is_whole = bytes.len() + 2 * value.matches('%').count() == value.len();
             if !is_whole {
@@ -58,7 +60,8 @@ impl LeaseText {
         Self::from_line(text).or_else(|| Self::from_fields(json_fields(text)?))
     }
 
-    /// Also checks the version. The errors do not repeat the input, which has a token.
+    /// Like [`Self::read`], but also checks the version. The errors do not quote `text`, because it
+    /// contains a token.
     pub(super) fn parse(text: &str) -> Result<Self, Error> {
         match Self::read(text) {
             Some(lease) if lease.version == Self::VERSION => Ok(lease),
@@ -83,8 +86,8 @@ impl LeaseText {
             resources,
             token: lease.token,
             fence: lease.fence.map(Fence::get),
-            // Raise the ttl to the remaining validity, which can be longer after `extend_for`. The
-            // next owner trusts a lease for at most its ttl.
+            // The next owner trusts a lease for at most `ttl_ms`. After `extend_for`, more than the
+            // ttl can be left, so write the longer of the two.
             ttl_ms: ttl.millis().max(left.as_millis() as u64),
             valid_until_ms: wall.saturating_add(left).as_millis().try_into().unwrap_or(0),
         }
@@ -108,7 +111,8 @@ impl LeaseText {
         Ok((resource.clone(), config, lease))
     }
 
-    /// Returns the lease for a new owner whose `config` has this ttl, unless it has expired.
+    /// Returns the lease for a new owner, or `None` if it has expired. `config` must have the ttl
+    /// `ttl_ms`.
     #[must_use]
     pub fn lease(&self, config: &Config, now: Instant, wall: Duration) -> Option<Lease> {
         let left = Duration::from_millis(self.valid_until_ms).saturating_sub(wall);

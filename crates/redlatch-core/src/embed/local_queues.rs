@@ -1,7 +1,8 @@
 //! An endpoint's local queue of waiters for each key.
 //!
-//! Only the first waiter contacts the nodes. If hundreds of waiters polled, each would be asleep
-//! during the reservation that a release makes for it.
+//! Only the first waiter contacts the nodes. A release reserves the key briefly for the next
+//! waiter. If hundreds of waiters polled the nodes, each would be asleep between two polls during
+//! its reservation, and miss it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

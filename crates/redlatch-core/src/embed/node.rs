@@ -18,7 +18,8 @@ const ENCODE: &str =
 #[derive(Clone, Debug)]
 pub struct Server {
     pub node: Node,
-    /// The parameter that has turned TLS on, if the scheme has not.
+    /// The query parameter that has turned TLS on. `None` if TLS is off, or if the scheme already
+    /// requires it.
     pub tls_parameter: Option<&'static str>,
     /// Whether the URL disables certificate verification.
     pub is_insecure: bool,
@@ -26,8 +27,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// Handles the URL parts that [`Endpoint`](super::Endpoint) rejects or reads differently, and
-    /// leaves the rest to the endpoint's parser.
+    /// Parses the URL of one TCP server.
+    ///
+    /// This function handles the parts that [`Endpoint`](super::Endpoint) rejects or reads
+    /// differently, and leaves the rest to the endpoint's parser.
     ///
     /// # Errors
     /// Returns the reason and a hint, neither of which quotes the URL.
@@ -43,8 +46,8 @@ impl Server {
         let (authority, path) = split(rest, '/');
         let query = Vec::from_iter(query.split_terminator('&').map(|pair| split(pair, '=')));
 
-        // Reject a stray `@` after the authority: it means that the apparent host is really part of
-        // an unencoded password.
+        // Reject a stray `@` in the path, the query or the fragment. It means that a password has
+        // an unencoded `/`, `?` or `#`, so the apparent host is really part of the password.
         let is_name =
             |key: &str| key.len() > 3 && key.chars().all(|it| it.is_alphabetic() || it == '_');
         let has_password_in_query = query.iter().any(|(key, value)| {
@@ -98,7 +101,8 @@ pub struct Node {
     /// `host:port`, or a path.
     pub address: String,
     pub needs_tls: bool,
-    /// The script call method that succeeded most recently.
+    /// How to call scripts on this node: the method that last succeeded, such as `EVALSHA` or
+    /// `EVAL`.
     pub(super) call: ScriptCall,
     /// The user and the password are percent-encoded, and empty if the URL has none.
     user: String,
@@ -207,7 +211,8 @@ impl Node {
         commands
     }
 
-    /// Returns the forms in which an error may quote the password.
+    /// Returns the strings to redact from errors: the password as it is written in the URL, and its
+    /// percent-decoded form.
     pub fn secrets(&self) -> impl Iterator<Item = String> {
         let decoded = String::from_utf8_lossy(&decode(&self.password)).into_owned();
         [self.password.clone(), decoded].into_iter().filter(|it| !it.is_empty())
@@ -281,8 +286,8 @@ fn needs_tls(scheme: &str, has_credentials: bool) -> bool {
     })
 }
 
-/// Returns `true` if `text` looks like an address. Errors show the address, so this check keeps
-/// fragments of mistyped credentials out of them.
+/// Returns `true` if `text` looks like an address. In a mistyped URL, part of the credentials can
+/// end up where the address belongs. Errors show the address, so such text must be rejected.
 fn is_address(text: &str) -> bool {
     let host = text.split('/').next().unwrap_or_default();
     let port = host.rsplit(']').next().and_then(|it| it.split_once(':'));

@@ -12,8 +12,8 @@ use crate::{Command, CommandId, Instant, NodeId, NodeSet, Op, Quorum};
 
 /// A request that is overdue for this long is forgotten.
 pub(super) const MAX_LATE: Duration = Duration::from_secs(30);
-/// How many overdue requests make a node count as behind. `MAX_OVERDUE` applies if the other nodes
-/// form a majority, and `MAX_OVERDUE_IF_NEEDED` if a majority needs this node.
+/// A node with too many overdue requests is *behind*, and gets few new ones. The threshold is
+/// `MAX_OVERDUE` if the other nodes form a majority, and `MAX_OVERDUE_IF_NEEDED` if they do not.
 const MAX_OVERDUE: usize = 64;
 const MAX_OVERDUE_IF_NEEDED: usize = 1_024;
 
@@ -44,10 +44,11 @@ pub(super) struct Pending {
     pub(super) command: Command,
     pub(super) call: ScriptCall,
     pub(super) timeout: Duration,
-    /// For how long a late reply is useful.
+    /// How long a reply is still useful after the request has become overdue.
     pub(super) late: Duration,
     pub(super) is_reminder: bool,
-    /// An identical release that was not sent, and will be completed with this request's reply.
+    /// A second, identical release that was merged into this request instead of being sent. This
+    /// request's reply completes both.
     pub(super) merged: Option<CommandId>,
 }
 
@@ -61,8 +62,10 @@ impl Pending {
         Request { id, node: self.command.id.node().index(), args, timeout: self.timeout, deadline }
     }
 
-    /// Returns when the request becomes overdue. This is not the command's deadline, which the end
-    /// of a wait can cut short even on a healthy node.
+    /// Returns when the request becomes overdue: one node timeout after it was sent.
+    ///
+    /// The command's own deadline can be earlier, because it is cut short when the caller's wait
+    /// ends. Missing that deadline does not mean that the node is unhealthy.
     const fn due(&self) -> Instant {
         self.command.id.sent().saturating_add(self.timeout)
     }
@@ -83,9 +86,10 @@ struct NodeRequests {
     has_failed: bool,
     /// How many of the pending requests are releases.
     releases: usize,
-    /// Until when the node counts as healthy: one node timeout after its latest reply.
+    /// The node counts as healthy until this time, one node timeout after its latest reply. `None`
+    /// if it has never replied.
     healthy_until: Option<Instant>,
-    /// The latest request that has carried the source of each script, by the script's SHA.
+    /// Maps a script's SHA to the latest request that carried the script's source.
     sources: BTreeMap<Vec<u8>, RequestId>,
 }
 
@@ -149,15 +153,19 @@ impl Requests {
         self.quorum.nodes().iter().filter(is_unresponsive).collect()
     }
 
-    /// Returns until when to wait for nodes with releases in flight. A node that works off a
-    /// backlog misses the releases' deadlines, but is healthy as long as it keeps replying.
+    /// Returns until when to wait for in-flight releases, or `None` if no healthy node has
+    /// any.
+    ///
+    /// A node with a backlog misses the deadlines of its releases. It is still worth waiting for,
+    /// as long as it keeps replying.
     pub(super) fn releases_awaited_until(&self, now: Instant) -> Option<Instant> {
         let releasing = self.nodes.iter().filter(|node| node.releases > 0);
         releasing.filter_map(|node| node.healthy_until).filter(|until| now < *until).max()
     }
 
-    /// Lets `command` share the reply of the request `id`, if that is the same release and not
-    /// overdue. Returns `false` if `command` has to be sent.
+    /// Merges `command` into the in-flight request `id`, so that one reply completes both. They
+    /// must be the same release, and the request must not be overdue. Returns `false` if `command`
+    /// has to be sent separately.
     ///
     /// The session repeats a release if a node accepts the acquire after the release was sent (R6).
     /// Without merging, the slowest node would get three commands per lock instead of two, and fall
@@ -166,8 +174,9 @@ impl Requests {
         let node = &mut self.nodes[command.id.node().index()];
         let Some(first) = node.pending.get_mut(&id.0) else { return false };
 
-        // Merge only the first attempt's release. A later attempt's release may report a deletion
-        // although it deleted only an earlier attempt's key.
+        // Merge only the first attempt's release. A merged release counts as done if the reply
+        // reports a deletion. After several attempts that proves nothing: the deleted key may have
+        // been left by an earlier attempt.
         let is_first_release =
             matches!(command.op, Op::Release { token, position: None } if token.attempt() == 1);
         let can_share =
@@ -178,9 +187,11 @@ impl Requests {
         is_first_release && can_share
     }
 
-    /// Decides whether the request `failed`, which got `NOSCRIPT`, has to be retried with its
-    /// script's source. If so, records that the retry `next` carries the source. If a request after
-    /// `failed` has already carried it, the SHA suffices.
+    /// Returns `true` if the request `failed`, which got `NOSCRIPT`, must be retried with the
+    /// script's source. In that case, records that the retry `next` carries the source.
+    ///
+    /// Returns `false` if a request after `failed` has already carried the source, so that the
+    /// retry can use the SHA.
     ///
     /// After a restart, all requests in flight get `NOSCRIPT`. If each retry carried the source,
     /// they would fill a low-bandwidth link for seconds.
@@ -199,12 +210,13 @@ impl Requests {
         is_needed
     }
 
-    /// Returns `true` if request `id` is the same operation as `command`, and is merely waiting in
-    /// a backlog that the node is working off.
+    /// Returns `true` if `command` need not be resent. That is the case if request `id` has the
+    /// same operation, and is only late because the node is working through a backlog.
     pub(super) fn is_in_flight(&self, now: Instant, id: RequestId, command: &Command) -> bool {
         let node = &self.nodes[command.id.node().index()];
         let is_same = node.pending.get(&id.0).is_some_and(|it| it.command.op == command.op);
-        // Do not rely on a request if a later request already has its reply: it may have been lost.
+        // If a later request already has its reply, request `id` may have been lost, so it does not
+        // count as in flight.
         is_same && id.0 > node.newest_replied && node.has_backlog(now)
     }
 
@@ -226,7 +238,8 @@ impl Requests {
             && (self.has_majority(now) || node.has_overdue(now, MAX_OVERDUE_IF_NEEDED))
     }
 
-    /// Returns `true` if only a new request can show that `node` has recovered.
+    /// Returns `true` if `node` has no pending request, or even its newest one is overdue. Only a
+    /// new request can then show that the node has recovered.
     pub(super) fn needs_probe(&self, now: Instant, node: NodeId) -> bool {
         self.nodes[node.index()].pending.last_key_value().is_none_or(|(_, it)| it.due() <= now)
     }
@@ -245,8 +258,8 @@ impl NodeRequests {
 
     /// Returns `true` if at least `count` requests are overdue.
     ///
-    /// Requests from before `newest_replied` do not count: they indicate a dead connection, not an
-    /// unresponsive node.
+    /// Requests older than `newest_replied` do not count. The node has replied since they were
+    /// sent, so only their connection is dead.
     fn has_overdue(&self, now: Instant, count: usize) -> bool {
         let open = self.pending.range(self.newest_replied..);
         open.take_while(|(_, it)| it.due() <= now).nth(count - 1).is_some()

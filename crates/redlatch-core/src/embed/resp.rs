@@ -5,10 +5,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::{fmt, mem};
 
-/// Redis's longest error, about protected mode, is a third of this length.
+/// The maximum length of a line. Redis's longest error, about protected mode, is a third as long.
 const MAX_LINE_BYTES: usize = 4_096;
 const MAX_INTEGERS: i64 = 16;
-/// The longest reply to our commands is far shorter.
+/// The maximum size of a reply. The longest reply to our commands is far shorter.
 const MAX_REPLY_BYTES: usize = 65_536;
 
 /// A whole reply.
@@ -20,7 +20,8 @@ pub enum Frame {
     /// Only [`Parser::for_all_replies`] produces this variant and `Items`.
     Item(Item),
     Items(Vec<Item>),
-    /// Nothing after it on this connection can be trusted.
+    /// The bytes are not a reply that this parser accepts. Nothing that follows on the connection
+    /// can be trusted.
     Invalid,
 }
 
@@ -44,7 +45,7 @@ pub struct Parser {
     items: Vec<Item>,
     /// How many items the current array still lacks.
     missing_items: i64,
-    /// The bytes of the current reply so far.
+    /// How many bytes of the current reply have been read.
     length: usize,
 }
 

@@ -6,8 +6,8 @@ use super::Failure;
 
 /// How long a candidate waits in the queues of the nodes before it joins them again.
 pub const CAMPAIGN: Duration = Duration::from_secs(3_600);
-/// The pause after a term as leader or after a campaign. It prevents a busy loop, because with some
-/// options both end immediately.
+/// The pause after a term as leader, or after a campaign (one try to be elected). With some
+/// options, both end immediately, so `lead` would spin without this pause.
 pub const SHORT_PAUSE: Duration = Duration::from_millis(250);
 const LONG_BACKOFF: Duration = Duration::from_secs(1);
 /// How many times a candidate may be denied access before `lead` fails. A denial can be transient:
@@ -18,7 +18,8 @@ const MAX_DENIALS: u32 = 6;
 /// The campaigns of a candidate until it is elected.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Candidacy {
-    /// The denials since the nodes last replied.
+    /// How often the candidate was denied access since it last found the lock held by another
+    /// client.
     pub denials: u32,
 }
 

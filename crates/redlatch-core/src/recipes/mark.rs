@@ -3,17 +3,19 @@
 //! The step is retried with exponential backoff, as a release is. The caller waits for the first
 //! few rounds, because a short process would otherwise end without the mark.
 //!
-//! The winner of a race often has only a bare majority, and the mark must survive the failure of
-//! one of these nodes. So the driver *fills* the other nodes with `SET key MARK NX PX ttl`.
+//! The mark replaces the winner's token. But the winner of a race often has its token on only a
+//! bare majority, and the mark must survive the failure of one of these nodes. So the driver also
+//! *fills* the other nodes: it sends them `SET key MARK NX PX ttl`.
 
 use core::time::Duration;
 
 use crate::quorum::{NodeId, NodeSet, Quorum};
 use crate::time::nanos;
 
-/// How long new rounds may begin while the caller waits.
+/// While the caller waits for the mark, new rounds may begin for this long after the job has ended.
 const MAX_AWAITED: Duration = Duration::from_secs(5);
-/// How long new rounds may begin over HTTP. Cloudflare ends the work of `waitUntil` after 30 s.
+/// Over HTTP, background rounds may begin for this long after the job has ended. Cloudflare ends
+/// the work of `waitUntil` after 30 s.
 // A later round would be cancelled. See `waitUntil` in
 // <https://developers.cloudflare.com/workers/runtime-apis/context/>.
 const MAX_OVER_HTTP: Duration = Duration::from_secs(25);
@@ -40,14 +42,14 @@ pub struct Marking {
     pub filled: NodeSet,
 }
 
-/// After a pause, the driver sends the mark to these nodes, and waits until they have replied or
-/// timed out, or until the marking has an [end](Marking::end).
+/// One round of marking. The driver sleeps for `after`, and sends the mark to `nodes`. It then
+/// waits until they have replied or timed out, or until [`Marking::end`] returns an outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MarkRound {
     pub after: Duration,
     pub nodes: NodeSet,
-    /// The ttl of the mark. It shrinks by the time since the job ended, or a late mark would
-    /// outlive `keep` and make replicas skip the next scheduled run.
+    /// The ttl of the mark: `keep`, minus the time since the job ended. With the full `keep`, a
+    /// late mark would last too long, and make replicas skip the next scheduled run.
     pub ttl_ms: u64,
 }
 
@@ -79,7 +81,8 @@ impl Marking {
         }
     }
 
-    /// Decides the next round, when this time has `elapsed` since the end of the job.
+    /// Returns the next round, or the reason to stop. `elapsed` is the time since the job ended,
+    /// and `is_awaited` says whether the caller is still waiting for the mark.
     pub fn next(&mut self, elapsed: Duration, is_awaited: bool) -> Result<MarkRound, MarkEnd> {
         if let Some(end) = self.end() {
             return Err(end);
@@ -93,7 +96,8 @@ impl Marking {
             (false, true) => nanos(MAX_OVER_HTTP),
             (false, false) => u64::MAX,
         };
-        // Stop after 7/8 of the time, so that the last round arrives before the key expires.
+        // Stop after 7/8 of `validity` or `keep`, whichever is shorter, so that the last round
+        // arrives before the key expires.
         let last = (nanos(self.validity).min(nanos(self.keep)) / 8 * 7).min(limit);
 
         let after = match (self.rounds, last.saturating_sub(nanos(elapsed))) {
@@ -110,8 +114,11 @@ impl Marking {
         })
     }
 
-    /// Returns the nodes to fill now, each of them once. The driver calls this after each reply,
-    /// even a late one, and when a round is over. Only the reply `OK` to a fill counts as stored.
+    /// Returns the nodes that the driver should fill now: it sends them the mark with `SET … NX`.
+    /// No node is returned twice.
+    ///
+    /// The driver calls this after each reply, even a late one, and when a round is over. A fill
+    /// counts as stored only if its reply is `OK`.
     pub fn take_fills(&mut self, elapsed: Duration, is_round_over: bool) -> MarkRound {
         let due = if self.may_fill(is_round_over) { self.rejected } else { NodeSet::EMPTY };
         let nodes = due.minus(self.filled);
@@ -121,9 +128,10 @@ impl Marking {
 
     /// Returns `true` if the driver may fill the nodes that have rejected the mark.
     ///
-    /// It may do so once the replies rule out that the lock was lost. Filling earlier could create
-    /// a majority of marks for a job whose keys are gone. But always waiting for a majority of
-    /// marks would be too late if one of the winner's nodes hangs.
+    /// Filling is allowed once a majority has stored the mark, or once a round is over in which a
+    /// majority has replied without showing that the lock was lost. Filling earlier could create a
+    /// majority of marks for a job whose keys are gone. The second case is needed if one of the
+    /// winner's nodes hangs: waiting for a majority of marks would then take too long.
     #[must_use]
     pub fn may_fill(&self, is_round_over: bool) -> bool {
         let has_majority = self.stored.union(self.rejected).len() >= self.quorum.majority();

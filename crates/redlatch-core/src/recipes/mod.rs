@@ -13,7 +13,8 @@ use crate::wire::Diagnosis;
 /// The refusal to make a permit or a job's lock shared, which would let every client in.
 pub const NOT_SHARED: Refusal = "a permit, or a job that runs once, cannot be shared";
 
-/// Phrases in a quota error. A transport uses them to distinguish that error from a missing path.
+/// Phrases that identify a quota error. A transport uses them to tell that error from an error
+/// about a missing path.
 pub const QUOTA_WORDS: [&str; 3] = ["limit exceeded", "quota exceeded", "rate-limited"];
 
 /// The reason why an acquire has failed, as far as it matters to a recipe.

@@ -3,9 +3,10 @@
 //! An attempt acquires the run's lock with a short ttl, as a [claim]. The winner extends the claim
 //! to the [full ttl](lock_ttl) before it starts the job, and [marks](super::mark) the key when the
 //! job is done. So the keys of a failed attempt expire soon, even if its process is frozen before
-//! it can release them, and only a key that outlasts a claim indicates a winner. A claim that
-//! cannot be extended is released, and counts as a failed attempt. Over HTTP, the replica then
-//! continues only while it has spare requests in its budget.
+//! it can release them. A key shows a winner only if it has more time left than a claim can have.
+//!
+//! A claim that cannot be extended is released, and counts as a failed attempt. After such a
+//! failure, a replica that uses HTTP continues only while it has spare requests in its budget.
 //!
 //! A claim lasts 5 s or half of `keep`, whichever is less. The full ttl is `recover_after`, by
 //! default `keep` plus the claim. If too few nodes still have the winner's token at the end, the
@@ -28,20 +29,21 @@ use crate::retry::LAST_ATTEMPT_NANOS;
 use crate::settings::{MAX_POLL_DELAY, MAX_REQUESTS, Refusal, WAIT};
 use crate::time::{Instant, nanos};
 
-/// The longest claim: enough for an acquire and an extension that each take the longest default
-/// node timeout.
+/// The maximum ttl of a claim. It is long enough for an acquire and an extension, even if each
+/// takes the longest default node timeout.
 const MAX_CLAIM: Duration = Duration::from_secs(5);
 /// The shortest `keep` for which a run has a claim.
 ///
-/// Half of a shorter `keep` would be too short for distant nodes. Without a claim, every token on a
-/// majority counts as a winner.
+/// A claim lasts at most half of `keep`, and less than 2 s would be too short for distant nodes.
+/// Without claims, any token that is on a majority counts as a winner.
 pub const MIN_KEEP: Duration = Duration::from_secs(4);
-/// A winner retries a failed extension while more than this time is left of its claim. The winner
-/// needs the remaining time to release the claim.
+/// The time that a winner sets aside to release a claim that it cannot extend. It retries a failed
+/// extension only while the claim has more than this time left.
 pub const LAST_EXTENSION: Duration = Duration::from_secs(2);
 /// The longest delay between two retries of any kind, unless the request budget is running low.
 pub const PAUSE: Duration = Duration::from_millis(250);
-/// The longest delay while the run is being decided, which takes a few round trips.
+/// The longest delay between requests while there is no winner yet. It is short, because deciding
+/// the winner takes only a few round trips.
 const MAX_UNDECIDED_DELAY: Duration = Duration::from_secs(1);
 /// Once only this many requests are left in the budget, they are spread over the rest of the wait.
 const SPREAD_REQUESTS: u32 = 4;
@@ -75,8 +77,8 @@ pub fn lock_ttl(
             "`keep` (`--once`) is longer than the restart guard (`restartGuard`); shorten it, or \
              set `recoverAfter` (`recover_after`, `--recover-after`)",
         ),
-        // Require twice the longest claim. With a shorter ttl, a winner's key would look like a
-        // claim just before its renewal.
+        // Require a ttl of at least twice `MAX_CLAIM`. With a shorter ttl, the winner's key would
+        // have so little time left just before its renewal that it would look like a claim.
         Some(time) if nanos(time) < 2 * nanos(MAX_CLAIM) || !is_guarded => Err(
             "`recoverAfter` (`recover_after`, `--recover-after`) must be at least 10 s, and at \
              most the restart guard",
@@ -86,9 +88,11 @@ pub fn lock_ttl(
     }
 }
 
-/// Returns the parameters of a winner whose ttl is `keep`. Its keys outlive `keep` by the length of
-/// a claim. Otherwise they would look like a claim in their last seconds, and replicas would wait
-/// for them to expire and run the job again.
+/// Returns the winner's configuration, given a `config` whose ttl is `keep`. The winner's keys get
+/// an extra lifetime of one claim.
+///
+/// Without it, the keys would look like a claim in their last seconds. Other replicas would wait
+/// for them to expire, and run the job again.
 #[must_use]
 pub fn winner(config: Config) -> Config {
     config.with_surplus((claim_nanos(nanos(config.ttl().as_duration())) / 1_000_000) as u32)
@@ -101,8 +105,10 @@ pub fn claim(config: Config) -> Config {
     Ttl::from_millis(claim / 1_000_000).map_or(config, |ttl| config.with_short_ttl(ttl))
 }
 
-/// Returns the ttl of a claim. A winner renews its lock after a third of the ttl, so the winner's
-/// key outlasts a claim of half the ttl.
+/// Returns the ttl of a claim, or 0 if `keep` is too short for claims.
+///
+/// A claim lasts at most half of `keep`. A winner renews its lock after a third of the ttl, so its
+/// key always has more time left than a claim.
 fn claim_nanos(keep: u64) -> u64 {
     if keep < nanos(MIN_KEEP) { 0 } else { nanos(MAX_CLAIM).min(keep / 2) }
 }
@@ -177,23 +183,26 @@ pub struct Contest {
     keep_nanos: u64,
     /// The end of the wait that the application requested.
     wait_deadline: Instant,
-    /// When the contest times out if the nodes are unavailable. `outage_at` is when it last found
-    /// them unavailable.
+    /// When the contest fails if the nodes are still unavailable. `outage_at` is when they were
+    /// last found unavailable, or `Instant::ZERO` if they never were.
     outage_until: Instant,
     outage_at: Instant,
-    /// When the first and the latest attempt failed.
+    /// When the first attempt failed, or `Instant::MAX` if none has. `last_failure` is when the
+    /// latest attempt failed.
     first_failure: Instant,
     last_failure: Instant,
-    /// `None` before the first attempt has failed.
+    /// Why the latest attempt failed. `None` if no attempt has failed yet.
     failure: Option<Failure>,
     /// The [owner](Key::owner) of the latest attempt's claim, if the claim could not be extended.
     failed_claim: Option<u64>,
-    /// How long after the wait the contest continues while it has no winner.
+    /// The grace period: how long the contest continues after `wait_deadline` if there is still no
+    /// winner.
     grace_nanos: u64,
     /// Set if a node's "done" mark has expired during the contest. The job may then have run
     /// already, so a free key no longer proves that it has not.
     is_forgotten: bool,
-    /// The number of requests that are neither spent nor reserved.
+    /// What is left of the HTTP request budget, not counting the requests that are reserved for
+    /// winning. On sockets there is no budget, so it starts at `u32::MAX`.
     spare_requests: u32,
     keys: [Key; MAX_NODES],
     /// The nodes whose keys are known.
@@ -210,9 +219,11 @@ pub struct Contest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Key {
     content: Content,
-    /// Whether the key must be a winner's: it is marked as done, or outlasts a claim.
+    /// Whether the key belongs to a winner: it is marked as done, or has more time left than a
+    /// claim can have.
     is_won: bool,
-    /// The part of the token that differs for each acquire.
+    /// Identifies the acquire that has set the key, by part of its token's nonce. 0 if the key has
+    /// no token.
     owner: u64,
 }
 
@@ -223,7 +234,8 @@ enum Evidence {
     Running(NodeSet),
     /// A majority has no key.
     Free,
-    /// No majority is possible, because of keys that do not belong to the contest.
+    /// No attempt can get a majority, because too many nodes have something else in the key:
+    /// readers, a revoked lock, or a foreign value.
     Blocked,
     /// These nodes have claims, which will soon be extended, released or expired.
     Claimed(NodeSet),
@@ -236,10 +248,10 @@ impl Contest {
     /// The replica waits for up to `wait` until the winner is done or has failed. If the nodes are
     /// behind HTTP, the contest stays within the request budget.
     ///
-    /// Without a `wait`, the replica does not wait for a winner, but it does wait out an outage.
-    /// Otherwise a short stall would make all replicas fail. That wait is at most half of `keep`:
-    /// after that, a replica that itself started late could find that the nodes have forgotten a
-    /// finished run.
+    /// Without a `wait`, the replica does not wait for a winner, but it does wait out an outage, so
+    /// that a short stall does not make all replicas fail. It waits for at most half of `keep`. If
+    /// it waited longer and had also started late, the nodes could have forgotten a finished run by
+    /// then.
     #[must_use]
     pub fn new(
         now: Instant,
@@ -271,7 +283,8 @@ impl Contest {
         }
     }
 
-    /// Subtracts from the waits the time that the call took before its contest started.
+    /// Shortens the wait for a winner and the wait for the end of an outage by `elapsed`, which is
+    /// the time that the call took before its contest started.
     #[must_use]
     pub const fn after(mut self, elapsed: Duration) -> Self {
         self.wait_deadline = self.wait_deadline.saturating_sub(elapsed);
@@ -356,8 +369,8 @@ impl Contest {
             (Evidence::Done, _) => return Step::Done,
             (_, Failure::Suspended | Failure::Denied | Failure::Invalid) => return Step::Fail,
             (Evidence::Running(_) | Evidence::Blocked, _) => {}
-            // Make no further attempt: afterwards, a Worker might lack the requests to mark the job
-            // as done.
+            // A claim could not be extended, and the request budget is spent. Make no further
+            // attempt: if it won, a Worker might have no requests left to mark the job as done.
             _ if self.failed_claim.is_some() && self.spare_requests == 0 => return Step::Fail,
             (Evidence::Free | Evidence::Unclear, Failure::Outage) => {
                 if now >= self.outage_until {
@@ -369,11 +382,13 @@ impl Contest {
             (Evidence::Unclear, Failure::Contended) => until = self.decide_by(),
             (Evidence::Free | Evidence::Claimed(_), _) => {
                 if evidence != Evidence::Free {
-                    // Allow time for these claims to expire, and for the next ones.
+                    // Double the grace period, so that the current claims can expire, and then the
+                    // claims of the next attempts too.
                     self.grace_nanos = 2 * nanos(MAX_CLAIM);
                 }
-                // Poll claims less often if no spare requests are left. The key of a winner that
-                // has died looks like a claim for its last 5 s.
+                // Poll claims less often if no spare requests are left, because a claim may not be
+                // decided soon: the key of a winner that has died looks like a claim for its last
+                // 5 s.
                 let is_costly = self.spare_requests == 0 && evidence != Evidence::Free;
                 max_delay =
                     if is_costly { nanos(MAX_CLAIM) / 2 } else { nanos(MAX_UNDECIDED_DELAY) };
@@ -388,14 +403,14 @@ impl Contest {
         }
 
         let left = until.nanos_since(now);
-        // Use no jitter while polling a running winner: only competing replicas need it, and the
-        // full delay saves requests.
+        // Use no jitter while polling a running winner. Jitter only serves to keep competing
+        // attempts apart, and it shortens the delay, which would cost more requests.
         let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
         let delay = self.delay_nanos(left, max_delay, random);
 
-        // During an outage, send a last read to all nodes shortly before the wait ends, while there
-        // is still time for an attempt. With few requests left, the reads are otherwise so far
-        // apart that they could miss the end of the outage.
+        // With few requests left, reads are so far apart that they could miss the end of an outage.
+        // So send a last read to all nodes shortly before the wait ends, while there is still time
+        // for an attempt.
         let is_outage = (evidence, failure) == (Evidence::Unclear, Failure::Outage);
         if is_outage
             && self.spare_requests <= SPREAD_REQUESTS
@@ -405,8 +420,9 @@ impl Contest {
             return self.look(until_last, self.quorum.nodes());
         }
 
-        // With a `keep` too short for claims, the apparent winner may be our own attempt, whose
-        // replies were lost in the outage.
+        // If `keep` is too short for claims, any token on a majority looks like a winner. After an
+        // outage, that token may be from our own attempt, whose replies were lost. In that case,
+        // fail instead of reporting that the job is running.
         let may_be_ours = failure == Failure::Outage && self.keep_nanos < nanos(MIN_KEEP);
         let candidates = match evidence {
             Evidence::Running(_) if left == 0 && may_be_ours => return Step::Fail,
@@ -445,8 +461,8 @@ impl Contest {
     fn look(&mut self, after_nanos: u64, nodes: NodeSet) -> Step {
         self.spend(nodes.len());
         if self.failed_claim.is_some() {
-            // Also pay for one round of releases, which the failed claim's session retries in the
-            // meantime.
+            // Also charge one request per node to the budget. While we wait for this read, the
+            // session of the failed claim retries its releases.
             self.spend(self.quorum.nodes().len());
         }
 
@@ -464,8 +480,9 @@ impl Contest {
     /// race do not fail. But it always ends before the nodes could have forgotten a winner.
     fn decide_by(&self) -> Instant {
         let from = self.wait_deadline.max(self.first_failure).max(self.outage_at);
-        // Last at least until `outage_until`. An outage that starts after an attempt was rejected
-        // is seen only by reads, so it does not move `outage_at`.
+        // Continue at least until `outage_until`, because `outage_at` can miss an outage. It is
+        // updated only if an attempt failed because of the outage. An outage that starts after a
+        // rejected attempt is seen only by reads.
         let grace_ends_at = from.plus_nanos(self.grace_nanos).max(self.outage_until);
         grace_ends_at.min(self.first_failure.plus_nanos(self.keep_nanos))
     }
@@ -491,8 +508,9 @@ impl Contest {
             let key = self.keys[node.index()];
             let is_same = |other: &NodeId| {
                 let other = self.keys[other.index()];
-                // Count any two "done" marks as agreeing, even with different owners: an earlier
-                // winner may have died while it was marking the job.
+                // Count any two "done" marks as agreeing, even with different owners. An earlier
+                // winner may have died after marking only some nodes, and a later winner may have
+                // marked the others.
                 let are_done = other.content == Content::Done && key.content == Content::Done;
                 let has_same_winner = other.is_won && other.owner == key.owner;
                 has_same_winner || are_done
@@ -506,7 +524,8 @@ impl Contest {
                 }
                 Content::Reserved | Content::Lock if !key.is_won => claims.insert(node),
                 _ if same.len() < self.quorum.majority() => {}
-                // One mark is enough if the rest of the majority still has the winner's key.
+                // The job is done even if only this node has the mark, because the rest of the
+                // majority still has the same winner's key.
                 Content::Done => return Evidence::Done,
                 Content::Reserved | Content::Lock => running = Some(same),
             }

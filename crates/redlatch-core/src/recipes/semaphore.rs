@@ -10,9 +10,11 @@
 //!                                         └──────────────────────┘
 //! ```
 //!
-//! On sockets the call also waits in queues, and over HTTP it only polls: the module `waiting`
-//! contains the differences. The last read comes at the end of the wait, and the permits that it
-//! shows free are tried, over HTTP for as long as the request budget lasts.
+//! On sockets the call also waits in the nodes' queues, and over HTTP it only polls. The module
+//! `waiting` contains the differences.
+//!
+//! At the end of its wait, the call reads the permits one last time, and tries each one that is
+//! free. Over HTTP, it stops trying when its request budget is spent.
 
 mod permits;
 mod waiting;
@@ -30,7 +32,8 @@ use crate::time::nanos;
 
 pub const MAX_PERMITS: usize = permits::MAX_PERMITS;
 pub const PERMITS_OUT_OF_RANGE: Refusal = "a semaphore has 1 to 100 permits";
-/// How long the nodes remember the number of permits, at most. They forget it with the fences.
+/// The longest time for which the nodes remember the number of permits. They forget it sooner if
+/// their fence retention is shorter.
 pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
 /// In native Rust and in Node.js, at most 4 × permits + 16 calls for a semaphore search
 /// concurrently. The rest queue in the client, or thousands of calls would spend their time
@@ -58,7 +61,8 @@ pub enum Step {
 /// One call's search for a permit.
 #[derive(Clone, Debug)]
 pub struct Search {
-    /// The numbers of the permits in whose queues the call waits. 0 stands for none.
+    /// The call waits in the queues of up to two permits. These are the permits' numbers, which
+    /// start at 1; 0 means that the entry is unused.
     pub queues: [usize; 2],
     quorum: Quorum,
     permits: Permits,
@@ -68,7 +72,7 @@ pub struct Search {
     wait_nanos: u64,
     /// Whether the read at the end of the wait has been issued.
     is_ending: bool,
-    /// Why the call has no permit, by its latest attempt or read.
+    /// Why the call has no permit yet, according to its latest attempt or read.
     failure: Failure,
     /// How much of the wait had passed at the end of the latest attempt.
     failed_at_nanos: u64,
@@ -90,8 +94,8 @@ enum Phase {
 /// How the call learns which permits are free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Strategy {
-    /// The call reads the permits' keys. It makes only one attempt after each read, because all
-    /// waiters see the same free permits.
+    /// The call reads the permits' keys. It makes only one attempt after each read: all waiters see
+    /// the same free permits, so the others are probably taken by then.
     Reads,
     /// No node has replied to the read: the user may not send `MGET`, a cluster has refused it, or
     /// the nodes are unavailable. The call tries each permit.
@@ -132,8 +136,8 @@ impl Search {
         self
     }
 
-    /// Returns `true` if the default request budget left no room for further polling when the final
-    /// pause began.
+    /// Returns `true` if the search has stopped polling early because its default request budget
+    /// was spent. This is checked once, when the pause before the last read begins.
     #[doc(hidden)]
     #[must_use]
     pub const fn has_spent_budget(&self) -> bool {
@@ -219,20 +223,22 @@ impl Search {
             return self.read(0, all);
         }
 
-        // Fail only if the latest failed attempt is recent. The outage may have ended since an
-        // older one, and if reads do not work, only a new attempt can show that.
+        // Fail only if the latest failed attempt is at most `MAX_POLL_DELAY` old. If it is older,
+        // the outage may have ended since, and without working reads only a new attempt can show
+        // that.
         let is_recent = elapsed.saturating_sub(self.failed_at_nanos) <= nanos(MAX_POLL_DELAY);
         if is_recent && self.is_hopeless(elapsed) {
             return Step::Fail;
         }
-        // At the end of the wait, leave the queues, so that their permits get a last attempt too.
+        // At the end of the wait, leave the queues. `attempt` skips the permits in `queues`, and
+        // they should get a last attempt too.
         if self.is_ending {
             self.queues = [0; 2];
         }
 
-        // Attempt regardless of the budget in two cases: after the last read, which may have cost
-        // more than was reserved for it, and if the call cannot read, so that attempts are its only
-        // way to find a permit.
+        // Make an attempt regardless of the budget in two cases. One is after the last read, which
+        // may have cost more requests than were reserved for it. The other is if the call cannot
+        // read the permits, so that attempts are its only way to find a free one.
         let is_only_chance = self.is_ending || self.strategy != Strategy::Reads;
         let ignores_budget = is_only_chance && self.failure == Failure::Contended;
         let tries = ignores_budget || self.waiting.can_afford_attempt();
@@ -242,7 +248,8 @@ impl Search {
         self.schedule_read(elapsed)
     }
 
-    /// Assumes that the permits to be tried are free, because no node can be read.
+    /// Continues the search when no node can be read: treats the permits as free, so that the call
+    /// tries them one by one.
     fn go_on_blind(&mut self) {
         if self.strategy == Strategy::Reads || self.is_ending {
             self.strategy = Strategy::TriesAll;
@@ -262,7 +269,8 @@ impl Search {
         }
     }
 
-    /// Returns `None` if all permits look taken.
+    /// Chooses a permit that may be free, and charges the attempt to the budget. Returns `None` if
+    /// all permits look taken.
     fn attempt(&mut self) -> Option<Step> {
         let permit = self.permits.take_best(State::Unclear, self.queues)?;
         self.waiting.pay_for_attempt();

@@ -40,11 +40,12 @@ impl<'a> Args<'a> {
     }
 }
 
-/// Builds [`Args`]. The writer remembers the first error, so callers need no branch after each
-/// part. Those branches would be a fifth of their code.
+/// Builds [`Args`]. The writer remembers the first error, so callers need not check for one after
+/// each part. Such checks would make up a fifth of the callers' code.
 pub(super) struct Writer<'w, 'a> {
     args: &'w mut Args<'a>,
-    /// The unused part of the buffer. It is filled from the end, as the digits of a number are.
+    /// The unused part of the buffer. The buffer is filled from back to front, because a number is
+    /// formatted starting with its last digit.
     free: &'a mut [u8],
     written: Result<(), WireError>,
 }
@@ -67,8 +68,10 @@ pub(super) fn write<'a>(
 }
 
 impl<'a> Writer<'_, 'a> {
-    /// Writes the script and its keys: `names`, then an internal key with `prefix` for each name in
-    /// `own`. The caller must write `more` keys afterwards.
+    /// Writes the start of a script call, up to and including its keys.
+    ///
+    /// The keys are `names`, followed by an internal key with `prefix` for each name in `own`. The
+    /// key count also includes `more` further keys, which the caller must write next.
     pub(super) fn script(
         &mut self,
         script: &Script,
@@ -123,7 +126,8 @@ impl<'a> Writer<'_, 'a> {
         self.push_from(start);
     }
 
-    /// Writes how a client waits, such as `p6000/1790000000000`: see `release.lua`.
+    /// Writes the argument that tells `release.lua` how a client waits, such as
+    /// `p6000/1790000000000`. That script describes the format.
     pub(super) fn wait(&mut self, position: QueuePosition) {
         let (kind, millis) = match position.waiting() {
             Some(Waiting::Listens(millis)) => (LISTENS, millis),
@@ -139,7 +143,8 @@ impl<'a> Writer<'_, 'a> {
         self.push_from(start);
     }
 
-    /// Writes a number that is not 0 into the buffer, up to `end`. Returns where it starts.
+    /// Writes the digits of `number` into the buffer, so that they end at index `end`. Returns the
+    /// index of the first digit. `number` must not be 0.
     fn digits_before(&mut self, mut end: usize, mut number: u64) -> usize {
         while number >= 10 {
             let Some((rest, last)) = self.free[..end].split_last_chunk_mut() else { break };

@@ -9,15 +9,17 @@
 //! | other comments | nothing |
 //! | spaces and line breaks | one space where Lua needs it |
 //!
-//! Scripts name their keys with such words in capitals rather than with Lua variables, because
-//! Alibaba Cloud accepts only scripts that pass `KEYS[1]` literally: see the comment above
-//! `ACQUIRE_SEVERAL` in `script.rs`. A mistake in a source is a compile error.
+//! Scripts refer to their keys by words in capitals, which are substituted at compile time. Lua
+//! variables would not work, because Alibaba Cloud accepts only scripts that pass `KEYS[1]`
+//! literally: see the comment above `ACQUIRE_SEVERAL` in `script.rs`. A mistake in a source is a
+//! compile error.
 //!
 //! A part declares the variables and functions that it shares with the file that includes it.
-//! `--@reads` lists what it reads, and `--@sets` lists what it assigns or defines for that file.
-//! `NAME?` is read only by code that a script can switch off. The lists leave out variables that
-//! occur only in the code of a word in capitals, such as `clock` in `--@ NOW clock()`: the script
-//! provides them.
+//! `--@reads` lists what it reads, and `--@sets` lists what it assigns or defines for that file. A
+//! trailing `?` marks a name that is read only by code that a script can switch off.
+//!
+//! The lists leave out a variable that appears only when a word in capitals is substituted, such as
+//! `clock` in `--@ NOW clock()`. The script that defines the word also provides that variable.
 //!
 //! `assemble/variables.rs` checks the lists. It runs with the tests, because evaluating it as a
 //! constant would slow down every build of this crate.
@@ -58,7 +60,8 @@ const PARTS: &[(&str, &[u8])] = parts![
 
 macro_rules! short_names {
     ($($name:literal $short:ident,)*) => {
-        // A `match`, because the compiler takes many seconds to search a table for each word.
+        // Use a `match`, because searching a table for each word at compile time takes many
+        // seconds.
         const fn short_name(name: &[u8]) -> Option<&'static str> {
             match name {
                 $($name => Some(stringify!($short)),)*
@@ -71,9 +74,9 @@ macro_rules! short_names {
     };
 }
 
-// Shorten the names, because edge workers carry the scripts in their bundles. A name that is not
-// listed here stays as it is. To avoid a clash with such a name, each short name is a single letter
-// or begins with a capital.
+// Shorten the Lua names, because edge workers carry the scripts in their bundles. A name that is
+// not listed here stays as it is. Unlisted names begin with a lowercase letter and have at least
+// two characters, so each short name is a single letter or begins with a capital, and cannot clash.
 short_names! {
     b"held" a, b"waiter" b, b"fence" c, b"now" d, b"i" e, b"left" f, b"count" g, b"nonce" h,
     b"pollers" i, b"since" j, b"range" k, b"polls" l, b"channel" m, b"readers" n, b"score" o,
@@ -198,8 +201,8 @@ impl Script {
     }
 }
 
-/// Returns the length of the string, word or sign with which `code` begins. A field, such as
-/// `.call`, includes its dot.
+/// Returns the length of the first token of `code`: a string literal, a word or a punctuation mark.
+/// A field access, such as `.call`, is one token that includes the dot.
 const fn token_len(code: &[u8]) -> usize {
     match code {
         [b'\'', rest @ ..] => split_at_first(rest, b'\'').0.len() + 2,
@@ -215,8 +218,8 @@ const fn token_len(code: &[u8]) -> usize {
     }
 }
 
-/// Returns `true` if Lua reads two tokens as one without a space between these bytes, as in `1..2`
-/// or `a--1`.
+/// Returns `true` if a space is needed between a token that ends in `last` and one that begins with
+/// `next`. Without it, Lua would misread the two tokens, as in `1..2` or `a--1`.
 const fn would_merge(last: u8, next: u8) -> bool {
     is_of_word(last) && is_of_word(next)
         || matches!((last, next), (b'0'..=b'9' | b'.', b'.') | (b'-', b'-'))
@@ -226,7 +229,7 @@ const fn is_of_word(byte: u8) -> bool {
     matches!(byte, b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' | b'_')
 }
 
-/// Lists the lines `--@ WORD CODE` of the comment with which `source` begins.
+/// Parses the `--@ WORD CODE` lines in the comment at the top of `source`.
 const fn definitions(mut source: &[u8]) -> Definitions<'_> {
     let (mut words, mut count) = ([("", "".as_bytes()); _], 0);
     while let (line @ [b'-', ..], rest) = split_at_first(source, b'\n') {

@@ -1,13 +1,13 @@
-//! One script for the commands of several locks. A node spends much of its time on starting
-//! scripts, and on reading their arguments.
+//! Runs the commands of several locks in one script. This saves work, because a node spends much of
+//! its time on starting scripts, and on reading their arguments.
 //!
 //! A batch consists of `EVALSHA BATCH`, the number of keys, the keys of all commands, a word with
 //! one letter for each command's kind, and the variable arguments of all commands. Its keys are in
 //! different slots, so only a standalone server may get a batch.
 //!
 //! A batch with one key and no command is a *shard check*. It returns the `run_id` of the server
-//! that has this key, if that server is standalone. Different ids for different keys reveal a proxy
-//! that shards.
+//! that has this key, if that server is standalone. If two keys return different ids, the node is
+//! really a proxy in front of several shards.
 
 use core::time::Duration;
 
@@ -24,13 +24,14 @@ pub const MIN_LEN: usize = 4;
 /// The error codes that mean that the script has not started. After any other error, a part of the
 /// batch may have run.
 pub const REFUSALS: &[&str] = &["NOSCRIPT", "NOPERM", "CROSSSLOT", "BUSY", "LOADING", "MASTERDOWN"];
-/// How many sample keys must all lead to the same server before that server gets a batch.
+/// How many keys get a shard check before a node may get batches. All of the checks must return the
+/// same `run_id`.
 ///
-/// The samples miss a shard that has a tenth of all keys once in 850 times. They practically never
-/// miss a shard that has a third of all keys.
+/// A shard with a tenth of all keys goes undetected once in 850 times. A shard with a third of all
+/// keys is practically always detected.
 pub const SHARD_SAMPLES: u64 = 64;
-/// The initial backoff after a shard check has failed. It doubles each time. The server may be
-/// busy, or lack the script until an operator loads it.
+/// The initial backoff before a failed shard check is retried. It doubles each time. A retry can
+/// succeed: the server may have been busy, or an operator may have loaded the script since.
 pub const MIN_CHECK_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum backoff between two shard checks.
 pub const MAX_CHECK_PAUSE: Duration = Duration::from_secs(60);
@@ -44,9 +45,11 @@ pub struct Kind {
     pub script: &'static Script,
     /// How many keys it has.
     pub keys: usize,
-    /// The arguments that follow the keys. A batch leaves out those that are always the same,
-    /// because each one costs a node as much as a fifth of a command. An argument that varies is
-    /// empty here.
+    /// The template for the arguments that follow the keys. An empty entry stands for an argument
+    /// that varies, and the other entries are constant.
+    ///
+    /// A batch leaves out the constant arguments, because reading one argument costs a node as much
+    /// as a fifth of a command.
     pub args: &'static [&'static [u8]],
 }
 
@@ -141,9 +144,11 @@ pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<
     }))
 }
 
-/// Decodes a batch's `reply` to `op`. Returns `None` if the node has not run the command, which
-/// then has to be sent alone. A rejected acquire is not decoded here: instead of a number, it gets
-/// the same reply as outside a batch.
+/// Decodes the integer that a batch has returned for `op`. Returns `None` if the node has not run
+/// the command, which then has to be sent alone.
+///
+/// A rejected acquire is not decoded here: instead of an integer, it gets the same reply as outside
+/// a batch.
 #[must_use]
 pub fn decode(op: &Op, reply: i64) -> Option<Reply> {
     match (op, reply) {

@@ -23,7 +23,7 @@ use super::script::{RELEASE, VERSIONS, Versions};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ScriptCall {
     way: u8,
-    /// One bit for each way that has failed, plus the flag [`NO_HASHES`].
+    /// A bit set: bit `n` is set if way `n` has failed. The top bit is the flag [`NO_HASHES`].
     failed: u8,
 }
 
@@ -41,14 +41,16 @@ pub enum ScriptFailure {
 
 const HASH: u8 = 0;
 const SOURCE: u8 = 1;
-/// The way that calls the script of the latest Redlatch release by its SHA. Higher numbers stand
-/// for earlier releases.
+/// A *way* is a method of calling a script: `HASH` is `EVALSHA`, and `SOURCE` is `EVAL`. The ways
+/// from `RELEASED` on use `EVALSHA` with the SHA from a Redlatch release: `RELEASED` is the latest
+/// release, and each higher number is one release older.
 const RELEASED: u8 = 2;
-/// The node does not allow `EVALSHA`.
+/// The flag in `ScriptCall::failed` that is set if the node does not allow `EVALSHA`.
 const NO_HASHES: u8 = 1 << 7;
 
-// Check that each way has its own bit in `failed`, below `NO_HASHES`. If a way shared that bit, a
-// missing script would be reported as forbidden.
+// Check that each way has its own bit in `failed`, below `NO_HASHES`. If a way used the bit of
+// `NO_HASHES`, its failure would set that flag, and a missing script would be reported as
+// forbidden.
 const _: () = {
     let mut scripts = VERSIONS;
     while let [script, rest @ ..] = scripts {
@@ -145,8 +147,10 @@ impl ScriptCall {
         Self { way, failed }
     }
 
-    /// Maps this call's way to one that exists for `script`. Not every release changed every
-    /// script, so scripts have different numbers of versions.
+    /// Returns this call's way, adjusted to one that exists for `script`.
+    ///
+    /// The way may have been remembered from another script. Not every Redlatch release changed
+    /// every script, so scripts have different numbers of versions.
     fn way_for(self, script: &Versions) -> u8 {
         if self.is_released() && (script.released.is_empty() || self.way < first_released(script)) {
             HASH
@@ -160,7 +164,8 @@ const fn ways(script: &Versions) -> u8 {
     first_released(script) + script.released.len() as u8
 }
 
-/// Returns the way for the latest release whose source differs from the current one.
+/// Returns the first way that calls an older version of `script`. It skips the Redlatch releases in
+/// which the script already had its current source.
 const fn first_released(script: &Versions) -> u8 {
     RELEASED + script.unchanged_in
 }
@@ -181,9 +186,11 @@ fn is_missing(error: &[u8]) -> bool {
 /// Returns `true` if the user may not run the command, or the server or its proxy does not have it.
 /// A missing permission for a key does not count.
 fn is_forbidden(error: &[u8]) -> bool {
-    // Match a bare "HTTP 403", which is all that Webdis sends: see `SIGNS` in `diagnosis.rs`. Also
-    // match any error that names `EVALSHA`. A proxy that lacks the command may not say "unknown
-    // command", and we would then never fall back to `EVAL`. It is unconfirmed which proxy does so.
+    // Match a bare "HTTP 403", which is all that Webdis sends: see `SIGNS` in `diagnosis.rs`.
+    //
+    // Also match any error that names `EVALSHA`. A proxy that lacks this command may say so in
+    // other words than "unknown command", and we would then never fall back to `EVAL`. It is
+    // unconfirmed which proxy does that.
     const SIGNS: [&[u8]; 4] = [b"unknown command", b"HTTP 403", b"EVALSHA", b"evalsha"];
     (contains(error, b"NOPERM") || contains(error, b"NoPerm:")) && contains(error, b"command")
         || !is_missing(error) && SIGNS.iter().any(|sign| contains(error, sign))

@@ -122,7 +122,8 @@ impl Dialect {
             (Op::Acquire { .. }, Array(&[Int(ACCEPTED), _, _, Int(had_token)])) => {
                 (None, had_token != 0)
             }
-            // Released scripts and a rejected `SET NX` do not say whether the key had our token.
+            // Assume that the key may have had our token if the reply does not say. That applies to
+            // the scripts of earlier Redlatch releases, and to a rejected `SET NX`.
             (Op::Acquire { .. }, Array(&[Int(ACCEPTED), ..]) | Nil) => (None, true),
             (_, _) => (None, false),
         };

@@ -77,14 +77,15 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("WRONGPASS", Login),
         ("Authentication required", Login),
         // Some servers reject authentication with the generic code `ERR`. Match their text, or a
-        // call would retry as in an outage. These two phrases and "Client sent AUTH" are in
+        // call would retry as in an outage. The next two phrases and "Client sent AUTH" are in
         // twemproxy 0.5.0 (`nc_redis.c`), Envoy (`redis_proxy/proxy_filter.cc`, commit 022e700) and
-        // Kvrocks (`cmd_server.cc`, commit 0057cb2). They are unconfirmed for services that are
-        // built on Redis 5.
+        // Kvrocks (`cmd_server.cc`, commit 0057cb2). It is unconfirmed whether services that are
+        // built on Redis 5 use the same phrases.
         ("invalid password", Login),
         ("Invalid password", Login),
         // The next three phrases avoid the word "password". Clients redact the password from an
-        // error, even if the password is that very word.
+        // error, so if the password is literally "password", a phrase with that word would not
+        // match.
         ("invalid username", Login),
         ("Client sent AUTH", Login),
         ("called without any", Login),
@@ -147,8 +148,9 @@ impl Diagnosis {
     #[must_use]
     pub fn of(error: &[u8]) -> Option<Self> {
         let (_, diagnosis) = SIGNS.iter().find(|(sign, _)| has_words(error, sign.as_bytes()))?;
-        // Do not advise a cluster client if the error mentions redirections. It then comes from a
-        // cluster client, which follows `MOVED` and `ASK`, and has another cause.
+        // The advice for `Cluster` is to use a cluster client. But an error that mentions
+        // redirections already comes from a cluster client, which follows `MOVED` and `ASK`. It has
+        // some other cause, so leave it undiagnosed.
         let is_followed = *diagnosis == Self::Cluster && contains(error, b"redirections");
         (!is_followed).then_some(*diagnosis)
     }
@@ -178,7 +180,8 @@ impl Diagnosis {
         matches!(self, Self::Quota | Self::NoScripts)
     }
 
-    /// Returns the advice for a known error, unless a Worker has added its own advice.
+    /// Returns the advice for a known error. Returns `None` if the error is unknown, or already
+    /// contains advice for a Worker ("a Worker cannot …").
     #[must_use]
     pub fn advice_on(error: &[u8]) -> Option<&'static str> {
         Self::of(error).filter(|_| !contains(error, b"a Worker cannot")).map(Self::advice)

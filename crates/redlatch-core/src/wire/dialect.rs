@@ -14,8 +14,10 @@ pub enum Dialect {
         /// The longest ttl that any client uses. If set, a node that may have lost keys does not
         /// vote for that long (R16). Every client of the nodes must use the same value.
         restart_guard: Option<Ttl>,
-        /// A node forgets a fence number when its clock is this much past it, 100 years at most.
-        /// Fences stay in order unless a node's clock is set back by more than that (R15).
+        /// How long a node keeps a fence number, 100 years at most. A fence is a timestamp, and
+        /// expires when the node's clock is this far past it.
+        ///
+        /// Fences stay in order unless a node's clock is set back by more than this time (R15).
         fence_retention: Duration,
     },
     /// `SET key token NX PX ttl` to acquire: one key, no fence, for servers and proxies that forbid

@@ -60,10 +60,13 @@ impl<'a> Wire<'a> {
     /// Returns `true` if waiters for this lock can queue on the nodes (R18). Otherwise a
     /// [position](crate::Lock::set_queue_position) is useless, and a release is encoded without it.
     ///
-    /// Three kinds of lock cannot queue. With several keys, a notification is useless while one key
-    /// is reserved and another is locked. In the plain dialect, `SET … NX` fails even on a key that
-    /// is reserved for the caller. And a name has no queue in its slot if it has a `}` but no hash
-    /// tag, or is only a hash tag (`{b}`, which would share the queue of `b`).
+    /// Three kinds of lock cannot queue:
+    ///
+    /// - A lock on several keys. A notification for one key is useless while another key is locked.
+    /// - A lock in the plain dialect. `SET … NX` fails even on a key that is reserved for the
+    ///   caller.
+    /// - A lock whose name can have no queue key in its slot. Such a name has a `}` but no hash
+    ///   tag, or is only a hash tag: `{b}` would share the queue of `b`.
     #[must_use]
     pub fn can_queue(&self) -> bool {
         matches!(self.dialect, Dialect::Scripts { .. })
@@ -87,8 +90,8 @@ impl<'a> Wire<'a> {
         const FIXED: usize = Token::HEX_LEN + 6 * 20 + Keys::MAX * 17;
         let guard = 2 * (QUARANTINE.len() + 1 + self.application.len());
         let names = self.keys.names();
-        // Reserve room for three copies of a single name: the lock may be shared, and then its
-        // fence, queue and readers keys each contain the name.
+        // A lock with a single name may be shared, and then its fence, queue and readers keys each
+        // contain the name. So reserve room for three copies of it.
         let copies = if names.len() == 1 { 3 } else { 1 };
         FIXED + guard + copies * names.iter().map(|name| name.len()).sum::<usize>()
     }
@@ -145,8 +148,9 @@ impl<'a> Wire<'a> {
             Op::Acquire { token, ttl, proposal } => {
                 let fenced = if proposal.is_some() { names } else { &[] };
                 let guard: &[_] = if restart_guard.is_some() { &[MARKER, QUARANTINE] } else { &[] };
-                // An unfenced lock on one key has no fence key, so pass the lock's key twice: the
-                // script expects the restart guard's keys from `KEYS[3]` on.
+                // The script expects the restart guard's keys from `KEYS[3]` on, after the lock key
+                // and the fence key. An unfenced lock has no fence key, so pass the lock key twice
+                // to fill the gap.
                 let is_short = n == 1 && proposal.is_none() && restart_guard.is_some();
                 let names = if is_short { &[names[0], names[0]] } else { names };
                 let script = pick(&ACQUIRE, &ACQUIRE_SEVERAL);
@@ -154,9 +158,10 @@ impl<'a> Wire<'a> {
                 guard.iter().for_each(|key| w.guard_key(key, self.application));
                 w.token(&token);
                 let number = proposal.map_or(0, |proposal| proposal.fence().get());
-                // Flag a repair by sending a fence expiry of 0. A repair has no fence, so it does
-                // not otherwise need this argument. The scripts of earlier releases ignore the
-                // flag, and run the repair as an acquire.
+                // A repair (R22) rewrites a holder's token on a node that has lost it. It has no
+                // fence, so the argument for the fence's expiry is free: send 0 there to flag the
+                // repair. The scripts of earlier Redlatch releases ignore the flag, and run the
+                // repair as an acquire.
                 let expiry_ms = (number / 1_000 + retention_ms).max(1);
                 let expiry_ms = if op.is_repair() { 0 } else { expiry_ms };
                 let guard_ms = restart_guard.map_or(0, Ttl::millis);
@@ -192,7 +197,9 @@ impl<'a> Wire<'a> {
         }
     }
 
-    /// Adapts `position` to the ways of waiting that this lock supports.
+    /// Adapts `position` for a lock that [cannot queue](Self::can_queue): a listener or a poller
+    /// waits outside the queue instead. Returns `None` if there is no position to send. For a lock
+    /// that can queue, `position` is unchanged.
     fn possible(&self, position: QueuePosition) -> Option<QueuePosition> {
         match position.waiting() {
             _ if self.can_queue() => Some(position),
@@ -313,8 +320,8 @@ impl<'a> Wire<'a> {
         self.encode_read(!is_plain, true, form, buffer)
     }
 
-    /// As [`encode_inspect`](Self::encode_inspect), but the reply includes the token even in the
-    /// plain dialect, provided that it compares tokens with scripts.
+    /// Like [`encode_inspect`](Self::encode_inspect), but the plain dialect also gets the token in
+    /// the reply, if it uses [`Compare::Script`].
     ///
     /// The reply includes the fence only if `wants_fence` is set, so unfenced users need no ACL
     /// permission for the fence key.
@@ -355,9 +362,11 @@ impl<'a> Wire<'a> {
         })
     }
 
-    /// Encodes a query for the hexadecimal nonces of the first key's first 100 waiters. Pollers
-    /// follow the listeners, with a `.` before their nonces. Returns `None` if the lock has no
-    /// queue.
+    /// Encodes a query for up to 100 waiters in the queue of the first key. Returns `None` if the
+    /// lock has no queue.
+    ///
+    /// The reply lists the waiters' nonces in hex: listeners first, then pollers. A poller's nonce
+    /// has the prefix `.`.
     ///
     /// # Errors
     /// As [`Wire::encode`].
@@ -385,9 +394,10 @@ impl<'a> Wire<'a> {
 // The command would fail with "invalid expire time": see `t_string.c` of Redis 7.0.15.
 const MAX_RETENTION_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 
-/// Encodes the command that declares that a node is new and has forgotten no lock of this
-/// [application](Wire::of_application) (R16); the node replies `[1]`, or `[0]` if it has been seen
-/// before.
+/// Encodes the command that declares a node to be new: it cannot have forgotten any lock of this
+/// [application](Wire::of_application) (R16).
+///
+/// The node replies `[1]`, or `[0]` if the application's restart guard has seen it before.
 ///
 /// # Errors
 /// [`WireError::BufferTooSmall`] unless `buffer` has 16 bytes more than the name of the
@@ -403,8 +413,8 @@ pub fn encode_declare_fresh<'a>(
     })
 }
 
-/// Returns the waiter's arrival time if it is a listener. The scripts of earlier releases queue
-/// only listeners.
+/// Returns the waiter's arrival time if it listens for notifications, and `None` for any other
+/// waiter. The scripts of earlier Redlatch releases can queue only listeners.
 fn listens_since(position: QueuePosition) -> Option<u64> {
     matches!(position.waiting(), None | Some(Waiting::Listens(_))).then_some(position.as_millis())
 }

@@ -96,14 +96,17 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// An internal key for a resource, in parts.
+/// One of Redlatch's own keys for a resource, such as its fence key or its queue key. The key is
+/// the concatenation of `parts`.
 pub(super) struct OwnKey<'a> {
     parts: [&'a [u8]; 4],
 }
 
 impl<'a> OwnKey<'a> {
-    /// Returns the key with `prefix` for `name`, in the slot of `name`. A name without a hash tag
-    /// is wrapped in braces. Returns `None` if a `}` in the name would end that tag too early.
+    /// Returns the key with `prefix` for `name`, which must be in the same cluster slot as `name`.
+    ///
+    /// If `name` has no hash tag, it is wrapped in braces and so becomes the key's hash tag.
+    /// Returns `None` if such a name contains a `}`, which would end the tag too early.
     pub(super) fn of(prefix: &'a [u8], name: &'a [u8]) -> Option<Self> {
         if hash_tag(name).is_some() {
             Some(Self { parts: [prefix, b"", name, b""] })
@@ -118,7 +121,7 @@ impl<'a> OwnKey<'a> {
         self.parts.iter().map(|part| part.len()).sum()
     }
 
-    /// Writes the key into `buffer`, which has its length.
+    /// Writes the key into `buffer`, which must be `self.len()` bytes long.
     pub(super) fn write(&self, mut buffer: &mut [u8]) {
         for part in self.parts {
             let (head, tail) = buffer.split_at_mut(part.len());

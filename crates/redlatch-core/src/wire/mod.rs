@@ -74,7 +74,8 @@ pub const QUARANTINE: &[u8] = b"redlatch:quarantine";
 /// The version of the format of keys, channels and tokens, which `docs/format.md` describes.
 pub const FORMAT: u32 = 1;
 
-/// FNV-1a: equal tokens have equal fingerprints, and a fingerprint does not reveal the token.
+/// Hashes a token with FNV-1a. Equal tokens have equal fingerprints, and a fingerprint does not
+/// reveal the token.
 pub(crate) fn fingerprint(token: &[u8]) -> u64 {
     token.iter().fold(0xCBF2_9CE4_8422_2325, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01B3)

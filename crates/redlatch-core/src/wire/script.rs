@@ -12,7 +12,7 @@ pub struct Script {
     pub sha1: &'static str,
 }
 
-/// The script whose source is in `lua/`. A test checks the SHA.
+/// Assembles a [`Script`] from a file in `lua/`. A test checks that `$sha1` matches.
 macro_rules! script {
     ($file:literal, $sha1:literal) => {{
         const SOURCE: &[u8] = include_bytes!(concat!("lua/", $file));
@@ -59,9 +59,9 @@ pub const RELEASE: Script = script!("release.lua", "46981448638edf8db03bc43d5494
 /// Reads who holds a key, and its remaining ttl.
 pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
 
-// The next five scripts are the same operations for several keys. They compute which key to use,
-// and clusters of Alibaba Cloud reject such a script with "bad lua script for redis cluster … KEYS
-// should not be in expression" (redisson/redisson#4221, April 2022), unless their
+// The next five scripts are the same operations for several keys. They compute their indexes into
+// `KEYS`. Clusters of Alibaba Cloud reject such a script with "bad lua script for redis cluster …
+// KEYS should not be in expression" (redisson/redisson#4221, April 2022), unless their
 // `script_check_enable` is off (<https://help.aliyun.com/document_detail/92942.html>). So a lock on
 // one key uses the separate scripts above, which are also faster.
 
@@ -125,10 +125,11 @@ pub(super) const BATCHES: [Script; 3] = [
 pub struct Versions {
     pub name: &'static str,
     pub current: Script,
-    /// The number of released script sets, counting back from the newest, in which this script
-    /// already had its current source.
+    /// How many of the latest released script sets have this script unchanged. 0 means that it has
+    /// changed since the latest set.
     pub unchanged_in: u8,
-    /// The SHAs of the other versions, newest first. Edge workers need not carry their sources.
+    /// The SHAs of the other versions, newest first. Only the SHAs are listed, so that the bundles
+    /// of edge workers need not contain the sources.
     pub released: &'static [&'static str],
 }
 

@@ -7,9 +7,9 @@
 //!                  for its key                    ▲────────────────────────┘
 //! ```
 //!
-//! Each key has a local queue of waiters. A call with an attempt limit skips this queue, because
-//! such a call may have no timeout, and could then wait there for ever. For the same reason, its
-//! retries do not wait for the end of an outage.
+//! Each key has a local queue of waiters. A call with an attempt limit may have no timeout, so it
+//! could wait for ever. Therefore it skips the local queue, and its retries do not wait for the end
+//! of an outage.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -50,14 +50,18 @@ pub(super) struct Call {
 enum Place {
     /// Behind another waiter for its key.
     InLocalQueue,
-    /// Queued for a slot. Only an outage uses up the call's wait here, so that a burst slows calls
-    /// down instead of failing them. If the call is still queued at `until`, it fails, either
-    /// because the client is overloaded or because the call has a hard deadline.
+    /// Queued for a slot. Time in this queue counts against the call's `wait` only during an
+    /// outage, so that a burst slows calls down instead of failing them. `outages_before` is the
+    /// total outage time when the call joined the queue.
+    ///
+    /// If the call is still queued at `until`, it fails, either because the client is overloaded or
+    /// because the call has a hard deadline.
     BeforeWindow { wait: Duration, outages_before: Duration, until: Instant },
 }
 
 impl Call {
-    /// Returns what is left of its wait if all time since its arrival counts.
+    /// Returns the call's remaining wait, counting all time since its arrival, even time spent
+    /// queued for a slot.
     fn rest_of_wait(&self, now: Instant, config: &Config) -> Duration {
         config.retry().wait_deadline(self.arrived_at).saturating_duration_since(now)
     }
@@ -82,7 +86,8 @@ impl Admission {
         }
     }
 
-    /// Returns a queued lock's timeout, which overrides its session's timeout.
+    /// Returns the timeout of a lock that is in a local queue or queued for a slot. For any other
+    /// lock, returns `None`, and its session's timeout applies.
     pub(super) fn timeout_of(&mut self, lock: LockId, entry: &Entry) -> Option<Instant> {
         match entry.call {
             Some(Call { place: Place::InLocalQueue, arrived_at, .. }) => {
@@ -93,16 +98,17 @@ impl Admission {
                 self.tickets.contains_key(&lock).then(|| entry.session.wait_deadline())
             }
             None => {
-                // Leave the queue for a slot, if the lock is still in it. A reservation has woken
-                // the lock and started its attempt without a slot, because a reservation is too
-                // short to wait for one.
+                // Remove the lock from the slot queue, if it is still there. That happens when the
+                // nodes have reserved the key for it: a reservation is brief, so the lock has
+                // started its attempt without waiting for a slot.
                 self.dequeue(lock);
                 None
             }
         }
     }
 
-    /// Frees the slot of a lock that has had an input, unless it still needs the slot.
+    /// Frees the lock's slot if its attempt no longer needs it. Call this after each input to the
+    /// lock's session. `entry` is `None` if the lock has been removed.
     pub(super) fn settle(&mut self, now: Instant, lock: LockId, entry: Option<&Entry>) {
         let Some(entry) = entry else { return self.free_slot(lock) };
         match entry.session.slot_use() {
@@ -112,7 +118,8 @@ impl Admission {
         }
     }
 
-    /// Lets the first waiter for a key try immediately, instead of at its next peek.
+    /// Wakes the first local waiter for `key`, so that it tries immediately instead of when it next
+    /// polls the nodes.
     pub(super) fn wake_first(&mut self, key: &str) {
         if let Some(first) = self.local_queues.first(key) {
             self.woken.push_back(first);
@@ -139,7 +146,8 @@ impl Admission {
         }
     }
 
-    /// Returns a lock that has been given a slot.
+    /// Returns the next lock that may begin an attempt: one that is already admitted, or else a
+    /// queued lock for which a slot is free.
     fn next(&mut self, now: Instant) -> Option<LockId> {
         self.admitted.pop_front().or_else(|| {
             let (lock, slot) = self.window.pop(now)?;
@@ -168,8 +176,8 @@ impl Admission {
         Place::BeforeWindow { wait, outages_before: self.window.policy().outage_time(now), until }
     }
 
-    /// Returns the remaining wait of a call that is queued for a slot. Only outages count against
-    /// it.
+    /// Returns the remaining wait of a call that is queued for a slot: its wait, capped at `limit`,
+    /// minus the outage time since it was queued.
     fn wait_left(&self, now: Instant, call: &Call, limit: Duration) -> Duration {
         let Place::BeforeWindow { wait, outages_before, .. } = call.place else { return limit };
         wait.min(limit)
@@ -194,7 +202,8 @@ impl Endpoint {
         self.advance(lock);
     }
 
-    /// Takes an acquire that is decided or cancelled out of its lane and its local queue.
+    /// Removes a decided or cancelled acquire from the slot queue and from its local queue. If it
+    /// was the first local waiter, the next one queues for a slot.
     pub(super) fn withdraw(&mut self, lock: LockId, key: &str) {
         self.admission.dequeue(lock);
 
@@ -203,8 +212,10 @@ impl Endpoint {
         }
     }
 
-    /// Handles the timer of a lock. While a retry is queued for a slot, its timeout is deferred.
-    /// The session tolerates late timers.
+    /// Handles the expired timer of a lock.
+    ///
+    /// If a retry is due, the lock first queues for a slot, and its session gets the timeout only
+    /// when it has one. The session tolerates late timers.
     pub(super) fn handle_timer(&mut self, lock: LockId) {
         let Some(entry) = self.locks.get(&lock) else { return };
 
@@ -246,8 +257,8 @@ impl Endpoint {
     pub(super) fn note_verdict(&mut self, lock: LockId, entry: &Entry, cause: Option<Cause>) {
         let admission = &mut self.admission;
         match cause {
-            // An attempt that was cut short gives no latency sample, and keeps its slot for its
-            // release.
+            // The attempt was cut short, so take no latency sample. Keep the slot, which the lock
+            // still needs to release its keys.
             Some(Cause::Cancelled | Cause::DeadlineExceeded) => {}
             Some(Cause::NoQuorum) if load::has_met_outage(&entry.session, Failure::text) => {
                 admission.local_queues.set_held(&entry.key, false);
@@ -284,7 +295,7 @@ impl Endpoint {
             call.rest_of_wait(self.now, config),
         );
         self.admission.enqueue(self.now, Lane::Retry, lock, entry);
-        // This replaces the timer that the call had in the local queue.
+        // Drain the lock to replace its local-queue timer with the timer for its new place.
         self.drain(lock);
     }
 
@@ -305,11 +316,11 @@ impl Endpoint {
         }
     }
 
-    /// Fails the queued calls that have no waiting time left because of the outage. Otherwise each
-    /// would need a slot to time out in, and their timeouts would add up.
+    /// Fails the queued calls whose wait has been used up by the outage. Without this sweep, each
+    /// of them would have to get a slot and time out there, so their timeouts would add up.
     ///
-    /// `witness` is an attempt that has just failed because of the outage. Its errors explain the
-    /// failures.
+    /// `witness` is a lock whose attempt has just failed because of the outage. The swept calls
+    /// have no replies of their own, so their errors quote the witness's.
     fn sweep(&mut self, witness: &Entry) {
         for lock in self.admission.tickets.keys().copied().collect::<Vec<_>>() {
             let Some(entry) = self.locks.get(&lock) else { continue };
@@ -359,8 +370,8 @@ impl Endpoint {
             let Some(entry) = self.locks.get_mut(&lock) else { return };
             let was_waiting = entry.session.is_waiting();
             entry.session.handle_notification(self.now, node);
-            // Stop once the attempt has begun. Further notifications would count for the attempt
-            // after it.
+            // Stop once the attempt has begun. The session would keep any further notifications,
+            // and apply them to its next attempt.
             let has_begun = was_waiting && !entry.session.is_waiting();
 
             self.drain(lock);
@@ -370,7 +381,8 @@ impl Endpoint {
         }
     }
 
-    /// Begins the acquire, or delivers the session's deferred timeout.
+    /// Runs a lock that has been given a slot. A new call begins its acquire. For a retry, the
+    /// session gets the timeout that `handle_timer` has deferred.
     fn use_slot(&mut self, lock: LockId) {
         let proposal = self.proposal();
         let cold = self.cold_nodes(self.now);
@@ -391,8 +403,9 @@ impl Endpoint {
             entry.session.handle_timeout(self.now);
         }
 
-        // Keep the slot if anything was sent, even just a peek: thousands of peeks would swamp a
-        // slow transport.
+        // Keep the slot if any request was sent, even just a peek at the nodes' queues: thousands
+        // of peeks would swamp a slow transport. Each request takes an id, so `last_id` shows
+        // whether one was sent.
         let last_id = self.last_id;
         self.drain(lock);
         let has_sent = self.last_id != last_id;
@@ -403,7 +416,8 @@ impl Endpoint {
 
     fn proposal(&self) -> Option<Proposal> {
         let micros = self.clock.correct(self.unix_micros(self.now));
-        // If the clock is out of range, any proposal will do: the nodes correct it.
+        // If the wall clock is out of range for a fence, propose an arbitrary one: the nodes
+        // correct it.
         Proposal::from_unix_micros(micros).or(Proposal::from_unix_micros(1_000_000)).ok()
     }
 }
@@ -415,7 +429,8 @@ const fn skips_local_queue(config: &Config) -> bool {
     config.is_shared() || !config.retry().can_wait() || config.retry().is_counted()
 }
 
-/// Returns how long the retries of a call can take during an outage, whatever its wait.
+/// Returns how long a call's retries can take during an outage, ignoring its wait. Each retry takes
+/// at most a node timeout plus the longest delay.
 fn time_of_attempts(config: &Config) -> Duration {
     let retry = config.retry();
     let (_, max_delay) = retry.delays();

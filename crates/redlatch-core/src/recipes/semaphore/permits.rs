@@ -8,7 +8,8 @@ pub(super) enum State {
     Free,
     /// Only some nodes have a key. The key may be stale, or the holder may have a bare majority.
     Unclear,
-    /// The holder has changed since the previous read, or this call has since chosen the permit.
+    /// The permit is changing hands: its holder has changed since the previous read, or this call
+    /// has just picked it with `take_best`.
     Moving,
     /// The holder has not changed since the previous read, so its job may be long.
     Stuck,
@@ -72,8 +73,9 @@ impl Permits {
         Some(self.permits.get(number.checked_sub(1)?)?.state)
     }
 
-    /// Picks a random permit among the permits in the best state, excluding `queues`, and returns
-    /// its number. Returns `None` if that state is worse than `worst`.
+    /// Picks a random permit among those with the most promising state, and returns its number. The
+    /// permits in `queues` are skipped. Returns `None` if no permit's state is at least as
+    /// promising as `worst`.
     pub(super) fn take_best(&mut self, worst: State, queues: [usize; 2]) -> Option<usize> {
         let others = (0..self.count).filter(|at| !queues.contains(&(at + 1)));
         let (state, _, at) = others.map(|at| (self.permits[at].state, self.draw(), at)).min()?;

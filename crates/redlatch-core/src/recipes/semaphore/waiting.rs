@@ -9,22 +9,22 @@ use crate::settings::{MAX_POLL_DELAY, MAX_REQUESTS};
 use crate::time::nanos;
 
 const MILLI: u64 = 1_000_000;
-/// A wait of up to this time stays within [`MAX_REQUESTS`].
+/// A call whose wait is at most this long sends at most [`MAX_REQUESTS`] requests.
 const SHORT_WAIT_NANOS: u64 = 30_000 * MILLI;
-/// The maximum backoff once the application has raised the request budget, so that a free permit
-/// does not stay unused.
+/// The cap on the backoff between reads, if the application has raised the request budget. With a
+/// longer backoff, a free permit could stay unused for long.
 const MAX_BACKOFF_NANOS: u64 = 1_000 * MILLI;
-/// How many reads a call stays in each of its two queues before it may move. The longer stay in the
-/// second queue is for the case that all jobs are long.
+/// How many reads a call must make before it may leave its first and its second queue. It stays
+/// longer in the second queue, so that it still gets a turn if all holders run long jobs.
 const READS_BEFORE_LEAVING: [u32; 2] = [2, 8];
 
 #[derive(Clone, Debug)]
 pub(super) enum Waiting {
-    /// On sockets, commands have no budget. The call waits in the queues of two permits, ordered by
-    /// its arrival time, and a release hands the permit over. Reads find free permits and better
-    /// queues.
+    /// On sockets, there is no request budget. The call joins the nodes' queues for two permits. A
+    /// queue is ordered by arrival time, and a release hands the permit to the first waiter. The
+    /// call also keeps reading, to find free permits and queues that move faster.
     InQueues {
-        /// The read count after which the call may leave each queue.
+        /// For each queue, the call may leave once it has made this many reads in total.
         stays_until: [u32; 2],
     },
     /// Over HTTP, a move to another queue would cost a quarter of the call's requests. So the call
@@ -42,10 +42,10 @@ pub(super) struct Budget {
     /// Whether the call keeps polling without spare requests, instead of sleeping until its wait
     /// ends.
     has_overdraft: bool,
-    /// Whether the call is exempt from the default budget.
+    /// Whether the application has raised the budget above the default, with `add_requests`.
     is_lifted: bool,
-    /// Whether the spare requests no longer covered a read and an attempt when the call began to
-    /// use the requests reserved for its last read and attempt.
+    /// Whether the budget ran out before the last read. `use_reserve` sets this if `spare` is too
+    /// small for another read and attempt.
     is_spent: bool,
     /// The round-robin offset, so that calls start their reads at different nodes.
     first_index: usize,
@@ -58,14 +58,16 @@ impl Waiting {
             return Self::InQueues { stays_until: READS_BEFORE_LEAVING };
         }
 
-        // Reserve two rounds for the first attempt, one request for the last read, and three rounds
-        // for winning: the acquire, the release, and a seal or a second release. Without pipelines,
-        // reserve one more round to check that the nodes agree on the number of permits.
+        // A round is one request to each node. Reserve two rounds for the first attempt, one
+        // request for the last read, and three rounds for winning: the acquire, the release, and a
+        // seal or a second release. Without pipelines, reserve one more round to check that the
+        // nodes agree on the number of permits.
         let round = quorum.nodes().len() as u32;
         let reserved = 1 + round * if link == Link::Pipelines { 5 } else { 6 };
         let usual = MAX_REQUESTS.saturating_sub(reserved).max(3 * round);
 
-        // A longer wait gets one more attempt for each further 5 s.
+        // Add the requests for one more attempt for each 5 s by which the wait exceeds
+        // `SHORT_WAIT_NANOS`.
         let attempts = nanos(wait).saturating_sub(SHORT_WAIT_NANOS) / nanos(MAX_POLL_DELAY);
         let spare = usual + 2 * round * attempts.min(1 << 20) as u32;
 
@@ -79,22 +81,24 @@ impl Waiting {
         })
     }
 
-    /// Returns the delay before the next read. `elapsed` and `left` refer to the call's wait.
+    /// Returns the delay before the next read, when `elapsed` nanoseconds of the call's wait have
+    /// passed and `left` remain.
     pub(super) fn delay_nanos(&self, elapsed: u64, left: u64, jitter: u8) -> u64 {
         let jitter = u64::from(jitter);
         let Self::Polls(budget) = self else {
             return elapsed.clamp(250 * MILLI, 1_000 * MILLI) / 1_024 * (768 + jitter);
         };
 
-        // Count the reads that the call can afford. Set aside one attempt, without which a read is
-        // useless, and half of the remaining requests for attempts that lose a race.
+        // Count the reads that the call can afford. First set aside the requests for one attempt,
+        // because finding a free permit is useless without one. Half of the rest is for reads, and
+        // the other half is for attempts that lose a race.
         let reads = budget.spare.saturating_sub(2 * budget.round).div_ceil(2);
         if reads == 0 {
             return if budget.has_overdraft { nanos(MAX_POLL_DELAY) } else { left };
         }
 
-        // The shortest delay with which `reads` reads last until the end of the wait, if each delay
-        // doubles.
+        // Spread the affordable reads over the rest of the wait. If the delays start at `least` and
+        // double each time, `reads` of them add up to `left`.
         let least = left / ((1 << reads.min(32)) - 1);
         let backoff =
             if budget.is_lifted { MAX_BACKOFF_NANOS.min(elapsed / 2) } else { elapsed / 2 };
@@ -110,7 +114,9 @@ impl Waiting {
         responsive.iter().nth(index).map(|node| NodeSet::from_iter([node]))
     }
 
-    /// Joins two queues, or moves from the queue of a stuck permit to the queue of a moving permit.
+    /// Updates the two queues that the call waits in. An unused entry of `queues` gets a permit.
+    /// The call leaves the queue of a `Stuck` permit for a more promising one, once it has stayed
+    /// long enough.
     pub(super) fn change_queues(
         &mut self,
         queues: &mut [usize; 2],
@@ -135,7 +141,8 @@ impl Waiting {
         }
     }
 
-    // The request budget. On sockets, these methods do nothing and allow everything.
+    // The following methods manage the request budget. On sockets, they do nothing and allow
+    // everything.
 
     pub(super) const fn counts_requests(&self) -> bool {
         matches!(self, Self::Polls(_))
@@ -185,8 +192,9 @@ impl Waiting {
         }
     }
 
-    /// Records a failed read, and lets a call with a long wait exceed its budget. An outage spends
-    /// the budget quickly, and the call must not sleep through the rest of that wait.
+    /// Handles a read that got no reply: a call that waits longer than `SHORT_WAIT_NANOS` may now
+    /// exceed its budget. An outage spends the budget quickly, and the call would otherwise sleep
+    /// through the rest of its long wait.
     pub(super) const fn note_failed_read(&mut self, wait_nanos: u64) {
         if wait_nanos > SHORT_WAIT_NANOS {
             self.allow_overdraft();

@@ -19,11 +19,11 @@ type Names<'a> = BTreeSet<&'a str>;
 /// The variables of one file.
 #[derive(Default)]
 struct Variables<'a> {
-    /// The locals of each open block, each with whether this file may use it. A local is off limits
-    /// if an included part defines it without listing it in `--@sets`.
+    /// The locals of each open block. A local maps to `false` if this file may not use it, because
+    /// an included part defines it without listing it in `--@sets`.
     blocks: Vec<BTreeMap<&'a str, bool>>,
-    /// The variables that this file reads from the file that includes it. `assigns` has the
-    /// variables that it assigns there.
+    /// The outside variables, which belong to the including file, that this file reads. `assigns`
+    /// has the outside variables that it assigns.
     reads: Names<'a>,
     assigns: Names<'a>,
 }
@@ -54,8 +54,8 @@ impl<'a> Variables<'a> {
     }
 
     fn add_line(&mut self, mut tokens: &[&'a str]) -> Result<(), String> {
-        // Define the names after `local` and `for` only later, because they are not yet visible in
-        // the expressions that follow.
+        // Keep the names after `local` and `for` in `pending`, and define them later. In Lua, they
+        // are not yet in scope in their own initializers.
         let mut pending = Vec::new();
         while let [token, rest @ ..] = tokens {
             tokens = rest;
@@ -97,8 +97,8 @@ impl<'a> Variables<'a> {
     }
 }
 
-/// Checks the `--@reads` and `--@sets` lines of a file against its code. A whole script has no such
-/// lines.
+/// Checks the `--@reads` and `--@sets` lines of a file against its code. A top-level script has no
+/// such lines, so it must not use any outside variable.
 fn check(source: &str) -> Result<(), String> {
     let Variables { blocks, reads, assigns } = Variables::of(source)?;
     let listed_reads = listed(source, "--@reads ").into_iter().map(|it| it.trim_end_matches('?'));
@@ -177,8 +177,8 @@ fn each_file_lists_the_variables_that_it_shares() {
         let source = fs::read_to_string(&path).expect("a source");
         assert_eq!(check(&source), Ok(()), "{}", path.display());
         if path.parent() == Some(folder.as_ref()) {
-            // Declare a dummy `may_read`. `standing.lua` calls it, but a writer's release never
-            // reaches that call.
+            // Declare a dummy `may_read` for `release.lua`. That script includes `standing.lua`,
+            // which calls `may_read`, but a writer's release never reaches the call.
             let unused = if path.ends_with("release.lua") { "local may_read" } else { "" };
             let script = format!("{unused}\n{}", expand(&source, &source));
             assert_eq!(check(&script), Ok(()), "{} as a whole", path.display());
