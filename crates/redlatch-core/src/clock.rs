@@ -40,9 +40,9 @@ impl NodeClock {
 
     /// Records that `node` showed `node_millis` at some time between `sent` and `received`, in µs.
     ///
-    /// The estimate moves only as far as this reply proves it wrong. If each reply replaced the
-    /// estimate, a slow reply would shift it by half its delay, and put a new waiter ahead of
-    /// earlier waiters.
+    /// The reply gives a lower and an upper bound on the node's clock offset, and the estimate is
+    /// clamped to these bounds. Replacing the estimate with each reply would be worse: a slow reply
+    /// would shift it by half its delay, and could put a new waiter ahead of earlier waiters.
     pub(crate) fn narrow(&mut self, node: NodeId, sent: u64, received: u64, node_millis: u64) {
         let Some(ahead) = self.ahead.get_mut(node.index()).filter(|_| self.observed.contains(node))
         else {
@@ -61,8 +61,8 @@ impl NodeClock {
         self.median(unix_micros, Some(unix_micros))
     }
 
-    /// Returns the median node's time at `micros` on the monotonic clock that was used to observe
-    /// the nodes.
+    /// Converts `micros` to each node's wall clock, and returns the median. `micros` must come from
+    /// the same client clock as the times that were passed to `observe` or `narrow`.
     ///
     /// A node that has not reported its time counts as showing `unknown`, or is left out if
     /// `unknown` is `None`.

@@ -157,7 +157,8 @@ impl Config {
         self.drift.validity(self.ttl)
     }
 
-    /// Sets a ttl, and removes the minimum validity. The caller checks that any validity is left.
+    /// Replaces the ttl, and sets the minimum validity to zero. This does not validate the result,
+    /// so the caller must check that the ttl exceeds the drift margin.
     pub(crate) const fn with_short_ttl(self, ttl: Ttl) -> Self {
         Self { ttl, min_validity_nanos: 0, ..self }
     }

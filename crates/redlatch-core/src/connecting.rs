@@ -14,8 +14,8 @@ pub const TRY_TLS: &str = "if it expects TLS, use rediss://";
 pub const TRY_WITHOUT_TLS: &str = "for a server without TLS, use redis://";
 /// The hint if the peer closes the connection during the TLS handshake.
 ///
-/// It does not suggest a server without TLS, because such a server leaves the handshake without a
-/// reply instead of closing the connection.
+/// The hint does not mention a server without TLS. Such a server does not close the connection: it
+/// leaves the handshake without a reply.
 pub const CLOSED_HANDSHAKE: &str =
     "the server may be full (`maxclients`), or a proxy may have no server behind it";
 /// A hint that is appended to the name of a TLS parameter.
@@ -35,11 +35,11 @@ pub const WORKER_CLUSTER: &str =
 pub const WORKER_IDLE: Duration = Duration::from_secs(6);
 /// A Worker's idle timeout for a connection that still has a renewal or a release to send.
 pub const WORKER_HELD_IDLE: Duration = Duration::from_secs(60);
-/// How many invocations with connections a Worker distinguishes without a hint. Each adds about 20
-/// µs to the first command of another invocation.
+/// The maximum number of a Worker's invocations whose connections are told apart without a hint.
+/// Each of them adds about 20 µs to the first command of another invocation.
 pub const WORKER_INVOCATIONS: usize = 64;
-/// The bounds of the exponential backoff for reconnects. An invocation backs off from its second
-/// failed connection on, because each connection may count as a subrequest.
+/// The bounds of the exponential backoff for a Worker's reconnects. Each connection may count as a
+/// subrequest, so an invocation backs off from its second failed connection on.
 pub const WORKER_MIN_PAUSE: Duration = Duration::from_millis(100);
 pub const WORKER_MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The time that a Worker allows for the handshakes with a distant server.
@@ -59,10 +59,10 @@ pub const CHECK_BINDING: &str =
     "check that the binding carries TCP to this host, and to a port without TLS";
 
 /// The error substrings with which `fetch` reports a broken connection. Browsers give no reason.
-// `fetch` has no standard error for this. If a runtime's message were missing here, the command
-// would not be retried, and one dead connection would fail a call. For Node.js, Bun and Deno, this
-// is measured by "each `fetch` reports a broken connection in words that the package knows" in the
-// npm package's `runtimes.test.js`.
+// `fetch` has no standard error for a broken connection. If a runtime's message were missing here,
+// the command would not be retried, and one dead connection would fail a call. A test checks the
+// messages of Node.js, Bun and Deno: "each `fetch` reports a broken connection in words that the
+// package knows" in the npm package's `runtimes.test.js`.
 pub const DISCONNECTION_WORDS: &[&str] = &[
     // Node.js
     "ECONNRESET",

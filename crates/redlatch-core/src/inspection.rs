@@ -17,8 +17,10 @@ pub const RECORD_HOLDER: &str =
 /// node from one that was restarted or flushed.
 pub const QUARANTINE_TEXT: &str =
     "the restart guard quarantines nodes that are new or may have lost data";
-/// The message for an attempt that had no quorum although enough nodes have replied. A Worker's
-/// clock is frozen while it computes, so on a Worker the next reply only seems late.
+/// The message for an attempt that had no quorum in time, although enough nodes have replied.
+///
+/// It also names a busy program as a cause. A Worker's clock is frozen while it computes, and jumps
+/// afterwards, so the next reply seems late even if it was not.
 pub const LATE_TEXT: &str =
     "the answers came after the node timeout, because the nodes were slow or the program was busy";
 
@@ -93,7 +95,8 @@ impl Sighting {
     pub fn content(&self) -> Content {
         match self.token {
             _ if self.key.holder.is_none() => Content::Free,
-            // Checked first, because a record such as a file's SHA-1 can look like a token.
+            // Check for a missing ttl before looking at the token. An application's record, such as
+            // a file's SHA-1, can look like a token.
             _ if self.key.remaining.is_none() => Content::Record,
             None => Content::Foreign,
             Some(Token::READERS) => Content::Readers,
@@ -137,10 +140,11 @@ impl Replacement {
 
     /// Narrows this replacement to the writer in `sighting`. Returns `None` if it shows no writer.
     ///
-    /// This closes a race with repairs (R22). The writer's repair can land on a node that had no
-    /// key, and pass probation before the other nodes are revoked. So a revocation keeps sending
-    /// the narrowed replacement to the nodes that had no key, until none accepts it. It leaves
-    /// other tokens on those nodes alone, because they belong to a later attempt.
+    /// This closes a race with repairs (R22). A revocation changes nothing on a node without a key.
+    /// The writer can then repair that node, and the node can pass probation before the other nodes
+    /// are revoked. So a revocation keeps sending the narrowed replacement to the nodes that had no
+    /// key, until none accepts it. Other tokens on those nodes are left alone, because they belong
+    /// to a later attempt.
     #[doc(hidden)]
     #[must_use]
     pub fn of_writer(self, sighting: &Sighting) -> Option<Self> {
@@ -164,8 +168,8 @@ impl Replacement {
         matches!(reply, Value::Array([Value::Int(crate::names::ACCEPTED)]))
     }
 
-    /// Runs the script's check in the client, for a user without the ACL permission to run the
-    /// script.
+    /// Returns `true` if the script would replace the value in `sighting`. This runs the script's
+    /// check in the client, for a user without the ACL permission to run the script.
     #[must_use]
     pub fn applies_to(&self, sighting: &Sighting) -> bool {
         sighting.key.remaining.is_some()
@@ -177,8 +181,8 @@ impl Replacement {
     }
 }
 
-/// Returns `true` if late replies are the only explanation for an attempt without a quorum: of its
-/// `nodes`, none has `failed`, or a majority has `accepted` after all.
+/// Returns `true` if an attempt can have missed its quorum only because replies were late. That is
+/// so if no node has `failed`, or if a majority of the `nodes` has `accepted` by now.
 #[must_use]
 pub const fn is_late(nodes: usize, accepted: usize, failed: usize) -> bool {
     failed == 0 || accepted > nodes / 2

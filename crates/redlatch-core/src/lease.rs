@@ -28,8 +28,8 @@ impl Token {
     /// The value of the lock key while readers hold the lock (R19). All other clients see it as
     /// locked.
     pub const READERS: Self = Self::new([u8::MAX; 16], mark(names::READERS_MARK));
-    /// The maximum number of attempts with one nonce. The number's first digit is reserved for
-    /// marks.
+    /// The maximum number of attempts with one nonce. The first of the attempt number's eight
+    /// hexadecimal digits is reserved: it marks readers' tokens and special values such as `DONE`.
     pub(crate) const MAX_ATTEMPTS: u32 = 0x0FFF_FFFF;
     const SHARED: u32 = mark(names::READER_DIGIT) << 28;
     const RESERVED: u32 = mark(names::RESERVED_MARK);
@@ -148,8 +148,8 @@ const fn mark(digits: &str) -> u32 {
     }
 }
 
-/// Computes all eight digits in parallel, each in one byte of a word. A loop over them would make a
-/// lock cycle on five nodes a quarter slower.
+/// Formats `number` as eight hexadecimal digits. They are computed in parallel, each in one byte of
+/// a `u64`. A loop over the digits would make a lock cycle on five nodes a quarter slower.
 const fn hex_digits(number: u32) -> [u8; 8] {
     const ONES: u64 = 0x0101_0101_0101_0101;
     let mut digits = number as u64;
@@ -294,8 +294,9 @@ impl core::error::Error for ProposalError {}
 pub struct Ttl(u64);
 
 impl Ttl {
-    /// Marks the ttl of a [repair](crate::Op::is_repair). `Op` is an exhaustive enum in the
-    /// released API, so only an opaque field can carry a new flag. The bit is above [`Ttl::LIMIT`].
+    /// A flag bit in the ttl, which marks an acquire as a [repair](crate::Op::is_repair). The flag
+    /// lives here because `Op` is an exhaustive enum in the released API, and cannot get a new
+    /// variant or field. The bit is above [`Ttl::LIMIT`], so no real ttl has it.
     const REPAIR: u64 = 1 << 48;
 
     /// The longest time to live, 100 years. It is bounded because instants are 64-bit nanoseconds.
@@ -459,8 +460,8 @@ impl Lease {
     }
 }
 
-/// The promises of all nodes: until when each keeps the key for the holder; [`Instant::ZERO`] for a
-/// node that promised nothing.
+/// For each node, the time until which it has promised to keep the key for the holder. It is
+/// [`Instant::ZERO`] for a node that has promised nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Promises([Instant; MAX_NODES]);
 
@@ -498,8 +499,9 @@ impl Promises {
     }
 }
 
-/// Sorts the values of a few nodes by insertion. The standard sort does the same for short slices,
-/// but its code for long ones would be a tenth of the state machine's size on an edge worker.
+/// Sorts one value per node, by insertion sort. The standard sort does the same for short slices.
+/// But it also brings code for long slices, which would be a tenth of the state machine's size on
+/// an edge worker.
 pub(crate) fn sort<T: Copy + Ord>(values: &mut [T]) {
     for end in 1..values.len() {
         let mut at = end;

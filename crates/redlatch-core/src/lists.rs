@@ -20,10 +20,11 @@ pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// lists share.
 pub const GRACE: Duration = Duration::from_millis(200);
 
-/// The maximum and minimum time that a list stays registered after its client's last lock ends.
+/// How long a list stays registered after its client's last lock ends: at most `MARGIN.0`, and at
+/// least `MARGIN.1`.
 const MARGIN: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(60));
-/// Caps the ttl that a registration covers. Otherwise the doctor would report a list long after its
-/// client has gone.
+/// A list stays registered for its lock's ttl plus a margin, but a ttl counts only up to this
+/// limit. Without it, the doctor would report a list long after its client has gone.
 const MAX_TTL: Duration = Duration::from_secs(24 * 3_600);
 /// The tolerance when a node id's age is compared with a list's age. Nodes report whole seconds,
 /// and a client's two rounds may be several seconds apart.
@@ -39,8 +40,8 @@ const MIN_ID_DIGITS: usize = 8;
 /// When a client registers its list.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Schedule {
-    /// The time that the current registration covers. A lock that ends later needs a new
-    /// registration.
+    /// The current registration is enough for locks that end by this time. A lock that ends later
+    /// needs a new registration. `Instant::ZERO` if the list is not registered.
     covers: Instant,
 }
 
@@ -114,7 +115,7 @@ pub struct Comparison {
     ids: [Option<u64>; MAX_NODES],
     /// How long each node has had its id, in milliseconds.
     ages: [u64; MAX_NODES],
-    /// Identifies the list of names, in any order.
+    /// A hash of this client's names for all its nodes. It does not depend on their order.
     names: u64,
 }
 
@@ -126,7 +127,8 @@ impl Comparison {
         for ((id, name), index) in proposed.iter_mut().zip(names).zip(0..) {
             *id = if name.is_empty() { random ^ index } else { fingerprint(name) };
         }
-        // Hash again before adding, or lists of similar names could have the same sum.
+        // Sum the ids, so that their order does not matter. Hash each id again first, or lists of
+        // similar names could have the same sum.
         let names =
             proposed.iter().fold(0, |all, id| fingerprint(&id.to_le_bytes()).wrapping_add(all));
         let (ids, ages) = ([None; MAX_NODES], [0; MAX_NODES]);
@@ -160,14 +162,16 @@ impl Comparison {
         for number in [keep.as_secs() * 1_000, nodes.len() as u64, self.has_named(nodes).into()] {
             digits(number, 10, arg);
         }
-        // Only an earlier release's script reads this: `1` would move the list to the front.
+        // Only the script of an earlier Redlatch version reads this argument. There, `1` would move
+        // the list to the front.
         arg(b"0");
         [self.names].iter().chain(self.ids.iter().flatten()).for_each(|id| digits(*id, 16, arg));
     }
 
     fn encode_head(&self, key: &[u8], node: NodeId, arg: &mut dyn FnMut(&[u8])) {
         [b"EVAL", LISTS.text.as_bytes(), b"1", key].into_iter().for_each(&mut *arg);
-        // The top bit is set so that the number has enough digits to count as a server id.
+        // Set the top bit, so that the random number has more than `MIN_ID_DIGITS` digits and can
+        // count as a server id.
         digits(self.random | 1 << 63, 16, arg);
         digits(node.index() as u64, 10, arg);
     }
@@ -223,9 +227,9 @@ impl Comparison {
                 unknown += 1;
                 continue;
             };
-            // If the node got its id after the list was written, it may have lost its data, and the
-            // list may have its old id. So also look for the id that our name for the node would
-            // give it.
+            // A node is *young* if it got its id after `list` was written. It may have lost its
+            // data, and `list` may still have its former id. So for a young node, also look for the
+            // id that this client's name for it would produce.
             let is_young = self.ages[node.index()] <= list.age.saturating_add(SLACK_MS);
             let former = if is_young { self.proposed[node.index()] } else { id };
             if ids.clone().any(|theirs| theirs == id || theirs == former) {
@@ -234,9 +238,11 @@ impl Comparison {
                 young += 1;
             }
         }
-        // Count young nodes as possibly shared, because data loss may explain their unknown ids.
-        // There are two exceptions. If both clients use the same names, the loop above has already
-        // recognised such nodes. And if a majority has new ids, we do not assume data loss.
+        // `young` counts the young nodes that were not found in `list`. Treat them as possibly
+        // shared, because they may have changed their ids by losing their data. There are two
+        // exceptions. If both clients use the same names, the loop above has already found every
+        // shared young node. And if a majority of the nodes is young and not found, do not assume
+        // that they all lost their data.
         let has_same_names = list.is_by_names && self.has_named(common);
         if !has_same_names && young < self.quorum.majority() {
             unknown += young;
@@ -248,7 +254,8 @@ impl Comparison {
         (common, at_most.min(nodes.len()).min(list.nodes))
     }
 
-    /// Returns `true` if all known ids of these nodes derive from this client's names for them.
+    /// Returns `true` if each of `nodes` has the id that this client proposed for it, or has not
+    /// reported an id.
     fn has_named(&self, nodes: NodeSet) -> bool {
         nodes
             .iter()
@@ -291,7 +298,8 @@ struct List<'a> {
     /// Milliseconds since the list was renewed.
     age: u64,
     remaining: Duration,
-    /// `_` followed by the client's name; empty for a client of commit 45a02a2.
+    /// `_` followed by the client's name. Empty if the list was registered by a client as old as
+    /// commit 45a02a2.
     client: &'a [u8],
 }
 

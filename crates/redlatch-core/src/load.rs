@@ -36,10 +36,10 @@ use crate::{Response, Session};
 pub enum SlotUse {
     /// A majority still owes a reply to the attempt, or to the release that undoes it.
     InFlight,
-    /// A majority has replied, so the slot can be freed. The attempt continues: it seals its fence,
-    /// or its vote is split and it waits for a node that may hang.
+    /// A majority has replied, so the slot can be freed. The attempt is still undecided: it is
+    /// sealing its fence, or the votes are split and it waits for a node that may hang.
     Replied,
-    /// The slot can be freed, and yields no latency sample.
+    /// No attempt is in flight. The slot can be freed, without recording a latency sample.
     Idle,
 }
 
@@ -87,7 +87,8 @@ pub const OVERLOADED: &str =
 #[doc(hidden)]
 pub const MAX_LINGERING: usize = 4_096;
 
-/// A node with this many acquires in flight is sent no more acquires while a majority keeps up.
+/// The maximum number of acquires in flight to one node. A node at this limit is sent no more
+/// acquires, as long as a majority of the nodes keeps up.
 pub const MAX_BACKLOG: usize = 1_024;
 
 /// The size limits for a proxy's response to a command and to a pipeline. Valid responses are tiny,
@@ -99,18 +100,19 @@ pub const MAX_PIPELINE_KIB: usize = 1_024;
 pub const MAX_PIPELINE: usize = 64;
 /// The maximum number of pipeline requests in flight to one node.
 ///
-/// With only one, a lost request would block all commands, and a slow node would not get its
+/// With a limit of one, a lost request would block all commands, and a slow node would not get its
 /// release before the worker is frozen.
 pub const MAX_OPEN_REQUESTS: usize = 2;
-/// A command waits for an in-flight request only if its timeout leaves room for this many round
-/// trips, at the node's latest round-trip time.
+/// A command may wait for an in-flight request to finish before it is sent. It does so only if its
+/// timeout leaves room for this many round trips, at the node's latest round-trip time.
 pub const WAITING_TRIPS: u32 = 3;
 /// The assumed round-trip time of a node that has not responded yet.
 pub const ASSUMED_TRIP: Duration = Duration::from_millis(200);
 /// How many requests may be in flight while full pipelines are waiting, outside of Workers.
 ///
-/// Each response to a full pipeline allows one more full pipeline, up to this limit. Thousands of
-/// locks could not be renewed in time otherwise.
+/// A pipeline is full with [`MAX_PIPELINE`] commands. Each response to a full pipeline allows one
+/// more to be in flight, up to this limit. Without these extra requests, thousands of locks could
+/// not be renewed in time.
 pub const MAX_FULL_REQUESTS: usize = 32;
 /// The HTTP statuses with which a proxy responds to an unknown path.
 pub const NO_PIPELINE_STATUSES: [u16; 5] = [400, 403, 404, 405, 501];

@@ -10,16 +10,19 @@ pub const QUEUE: &[u8] = b"redlatch:queue:";
 /// The prefix of the key with the readers of a shared lock.
 pub(crate) const READERS: &[u8] = b"redlatch:readers:";
 
-/// The prefix of the key with the name of a client. The key prefix and the client's id follow.
+/// The prefix of the key that stores a client's name. The full key is this prefix, then the
+/// application's key prefix, then the client's id.
 pub const CLIENT_KEY: &str = "redlatch:client:";
-/// The key with the settings of the clients. A colon and the key prefix follow, if there is one.
+/// The key that stores the clients' settings. If the application has a key prefix, a colon and that
+/// prefix are appended.
 pub const SETTINGS_KEY: &str = "redlatch:settings";
 
 /// Separates the name of a job from the name of a run.
 pub const RUN_SEPARATOR: &str = "@";
 /// Separates the name of a semaphore from the number of a permit.
 pub const PERMIT_SEPARATOR: &str = "#";
-/// Replaces the permit number in the name of the key that stores the number of permits.
+/// A semaphore stores its number of permits in a key of its own. That key is named like a permit's
+/// key, with this word in place of the permit's number.
 pub const PERMIT_COUNT: &str = "permits";
 
 /// Replaces a token's attempt number if the key is reserved for the waiter with this nonce (R18).
@@ -48,8 +51,8 @@ pub const CALL_CHANNEL: &str = "redlatch:call:";
 pub const RESERVATION_MS: u64 = 500;
 /// How long a queue is kept after the last waiter joined it.
 pub const QUEUE_MS: u64 = 60_000;
-/// The longest time for which a poller keeps its queue position, and a waiting writer keeps new
-/// readers out. It counts from the release with which the waiter joined (R18, R19).
+/// How long a poller's queue entry lasts at most, counted from the release with which it joined
+/// (R18). A waiting writer keeps new readers out for the same time (R19).
 pub const PLACE_MS: u64 = 6_000;
 /// By how much a proposed fence may differ from the node's time (R15).
 pub const PROPOSAL_TOLERANCE_US: u64 = 250_000;
@@ -60,10 +63,11 @@ pub const MAX_STEPS: u64 = 100;
 pub(crate) const REJECTED: i64 = 0;
 pub(crate) const ACCEPTED: i64 = 1;
 pub(crate) const QUARANTINED: i64 = 2;
-/// The batch did not run this command, which must be sent on its own.
+/// The status code for a command that a batch did not run. It must be sent again on its own.
 pub const ALONE: i64 = 3;
 
-/// Sentinel values that replace the number of waiters ahead of a poller.
+/// A node reports these values in place of the number of waiters ahead of a poller. `TURN` means
+/// that it would accept the poller's acquire, and `JOIN` that the poller must join again.
 pub const TURN: i64 = -1;
 pub const JOIN: i64 = -2;
 
@@ -128,9 +132,10 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("LISTENS", Text(&[LISTENS])),
         ("POLLS", Text(&[POLLS])),
         ("LEAVES", Text(&[LEAVES])),
-        // The kinds of members of a queue, in order of score. The first kind is a listener's nonce,
-        // the only kind that the scripts of earlier releases know. Its score is the time in ms at
-        // which it began to wait, plus `READER_SCORE` for a reader.
+        // A queue is a sorted set with several kinds of member, listed here in order of score. The
+        // first kind is a listener's nonce; the scripts of earlier releases know no other kind. Its
+        // score is the time in ms at which the listener began to wait, plus `READER_SCORE` for a
+        // reader.
         ("READER_SCORE", Code("0.5")),
         // A member that shows that a writer is waiting for readers. Its score is `WANTED_SCORE`
         // plus the time in ms at which it expires.
@@ -145,7 +150,8 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("DEADLINE", Text(b"~")),
         ("DEADLINE_SCORE", Text(b"3e15")),
         ("LAST_SCORE", Text(b"4e15")),
-        // The prefix of a client that has not used its latest reservation. Its score is infinity.
+        // A member with this prefix names a client that has not used its latest reservation. Its
+        // score is infinity.
         ("UNUSED", Text(b"!")),
     ]
 };

@@ -28,15 +28,16 @@ pub struct NodeList {
     /// This list's digest, or `None` if the client neither marks its tokens nor checks other
     /// clients' tokens.
     own: Option<Digest>,
-    /// How long the client's first acquire waits for the remaining nodes; 0 once any node has
-    /// replied.
+    /// How long the client's first acquire waits for the remaining nodes once it has a majority. It
+    /// is set to 0, for no wait, as soon as any node has replied to an acquire.
     first_wait_nanos: u64,
     others: [Other; MAX_OTHERS],
     warning: Option<OtherList>,
     has_warned: bool,
     servers: Servers,
-    /// The nodes' wall clocks, relative to the holder's clock. All clients order their waiters by
-    /// the median, even if only some nodes have replied to a waiter.
+    /// The offsets of the nodes' wall clocks from this client's monotonic clock. Queue positions
+    /// use the median of the nodes' clocks. The offsets are kept across calls, so all clients use
+    /// that median even if only some nodes have replied to a waiter.
     pub(crate) clock: NodeClock,
 }
 
@@ -161,8 +162,8 @@ impl NodeList {
             self.clock.narrow(id.node, id.sent.as_nanos() / 1_000, now.as_nanos() / 1_000, millis);
         }
         self.first_wait_nanos = 0;
-        // The key already had our token. Two nodes may be the same server, or a proxy replayed a
-        // command.
+        // If the key already had our token, request a check of the server ids. Two nodes may be the
+        // same server, although a proxy that replays a command has the same effect.
         if hints.may_have_had_token && self.servers == Servers::Unchecked {
             self.servers = Servers::Suspect;
         }
@@ -198,8 +199,9 @@ impl NodeList {
 impl Other {
     /// Returns `true` if this list may conflict with ours.
     ///
-    /// It is harmless once it was seen on enough of our nodes that all majorities overlap. Examples
-    /// are a list with other names for the same nodes, and one step of a migration.
+    /// The list is harmless once its holders' keys were seen on so many of our nodes that every
+    /// majority of theirs overlaps every majority of ours. Examples are a list with other names for
+    /// the same nodes, and one step of a migration.
     fn is_suspect(&self, ours: Quorum) -> bool {
         Quorum::of(self.digest.nodes()).is_ok_and(|theirs| !ours.meets(theirs, self.seen_on.len()))
     }

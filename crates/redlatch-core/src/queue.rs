@@ -82,8 +82,10 @@ impl QueuePosition {
     }
 }
 
-/// A waiter's position and notifications on each node. These are hints, not votes: at worst they
-/// start an attempt that fails, or delay an attempt as long as the retry policy allows.
+/// Tracks which nodes have queued a waiter, and which have notified it.
+///
+/// These are hints, not votes. At worst they start an attempt that fails, or delay an attempt for
+/// as long as the retry policy allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Notifications {
     /// Nodes that notified this waiter since the latest attempt began. They have reserved the key
@@ -94,9 +96,8 @@ pub(crate) struct Notifications {
     /// Nodes whose latest release put this waiter into their queue. Each needs another release to
     /// remove the waiter.
     sent_to: NodeSet,
-    /// Set if the previous attempt was triggered by notifications and still failed. Further
-    /// notifications then do not trigger the next attempt, so they can never keep a waiter
-    /// spinning.
+    /// Set if notifications have triggered the latest attempt. If that attempt fails, further
+    /// notifications do not trigger the next one, so they can never keep a waiter spinning.
     is_ignored: bool,
 }
 
@@ -118,8 +119,9 @@ impl Notifications {
         *self = Self { is_ignored: self.is_our_turn(quorum), sent_to: self.sent_to, ..Self::NEW };
     }
 
-    /// Records that the attempt failed, and keeps only the notifications from nodes that rejected
-    /// it. No other node can have reserved the key for this waiter since.
+    /// Records that the attempt failed. Keeps only the notifications from nodes that rejected the
+    /// attempt, because only these nodes can have reserved the key for this waiter since the
+    /// attempt reached them.
     pub(crate) const fn on_failed(&mut self, tally: &Tally) {
         self.notified = self.notified.intersection(tally.rejected);
     }
@@ -128,7 +130,8 @@ impl Notifications {
         self.notified.insert(node);
     }
 
-    /// Records that a release was handed out.
+    /// Records that a release was handed out for `node`. With a `position`, the release joins the
+    /// node's queue; without one, it leaves the queue.
     pub(crate) const fn on_release(&mut self, node: NodeId, position: Option<QueuePosition>) {
         match position {
             Some(_) => self.sent_to.insert(node),

@@ -203,7 +203,8 @@ impl Quorum {
         self.fewest_of(common) + other.fewest_of(common) > common
     }
 
-    /// Returns how many of the `common` nodes a majority needs if it includes all other nodes.
+    /// Returns the fewest of the `common` nodes that any majority must contain. The minimum is
+    /// reached by a majority that uses all nodes outside `common` first.
     const fn fewest_of(self, common: usize) -> usize {
         self.majority().saturating_sub((self.0 as usize).saturating_sub(common))
     }

@@ -26,7 +26,8 @@ pub struct Retry {
     max_delay_nanos: u64,
     first: First,
     is_exact: bool,
-    /// Whether a delay ends early if the last attempt would otherwise miss the wait.
+    /// Whether a retry delay is shortened if necessary, so that the last attempt still begins
+    /// before the wait ends. Set by `spread`.
     covers_wait: bool,
 }
 
@@ -39,12 +40,14 @@ enum First {
     WithTheWait,
 }
 
-/// The lowest initial ceiling for delays, so that they grow even if the minimum delay is zero.
+/// The backoff picks a random delay below a ceiling that doubles with each attempt. The ceiling
+/// starts from at least this value, so that it grows even if the minimum delay is zero.
 const CEILING_MIN_NANOS: u64 = 1_000_000;
 /// The longest delay between a queued waiter's retries. It has to retry, because a queue expires a
 /// minute after the last waiter joined it.
 const QUEUED_MAX_NANOS: u64 = 30_000_000_000;
-/// How many times longer a queued waiter sleeps. It retries only in case a notification is lost.
+/// A queued waiter's delay between retries is up to this many times the policy's maximum delay. It
+/// can be long, because such a waiter retries only in case a notification is lost.
 const QUEUED_FACTOR: u64 = 5;
 /// How long before the end of the wait the last attempt begins, if a call makes only a few
 /// attempts. A shorter margin leaves a distant node no time to connect and reply. A longer margin
@@ -205,14 +208,15 @@ impl Retry {
         }
     }
 
-    /// Returns how many attempts an `acquire` may make, given that `free` of its attempts were
-    /// free.
+    /// Returns how many attempts an `acquire` may make in total. Each of its `free` attempts so far
+    /// raises the maximum by one, up to `free_attempts`.
     pub(crate) fn max_attempts_with(&self, free: u8) -> u32 {
         self.max_attempts.saturating_add(free.min(self.free_attempts).into())
     }
 
     /// Returns when to retry after attempt number `tries`, with `token`, has failed. Returns `None`
-    /// if the retry would be out of bounds: there is no sleep after the last try (R13).
+    /// if that time is not before `wait_deadline`, so that the acquire fails without a useless
+    /// sleep (R13).
     ///
     /// `useful` is the time until a majority could be free, according to the rejections.
     pub(crate) fn retry_at(
@@ -232,8 +236,10 @@ impl Retry {
         (at < wait_deadline).then_some(at)
     }
 
-    /// Postpones `retry_at` for a waiter that a majority has queued. The new delay is a random one
-    /// in the upper half of `QUEUED_FACTOR` times the maximum delay, or shorter if the holder's
+    /// Returns the postponed `retry_at` for a waiter that a majority of the nodes has queued.
+    ///
+    /// The new delay is random, between `limit / 2` and `limit`, where
+    /// `limit = min(QUEUED_FACTOR * max_delay, QUEUED_MAX_NANOS)`. It is shorter if the holder's
     /// keys expire sooner.
     pub(crate) fn queued_at(
         &self,
@@ -251,7 +257,8 @@ impl Retry {
         if at < wait_deadline && !self.is_exact { at.max(retry_at) } else { retry_at }
     }
 
-    /// Returns the backoff with jitter: a random share of a ceiling that doubles with every try.
+    /// Returns the backoff with jitter: a random delay between the minimum delay and a ceiling. The
+    /// ceiling doubles with every try, up to the maximum delay.
     fn own_delay(&self, tries: u32, jitter: u64) -> u64 {
         let first = self.min_delay_nanos.max(CEILING_MIN_NANOS);
         // `leading_zeros` limits the shift, so that it cannot overflow.
@@ -261,9 +268,12 @@ impl Retry {
     }
 }
 
-/// Returns the retry delay. If a majority can be free before the waiter's `own` delay ends, picks a
-/// random time between `useful` and `own`. An earlier retry would fail, and the jitter keeps the
-/// waiters from all retrying together.
+/// Returns the retry delay, given the waiter's `own` backoff and the time until a majority can be
+/// free (`useful`).
+///
+/// If `useful` is shorter, the delay is random between `useful` and `own`. A retry before `useful`
+/// would fail, and the jitter keeps the waiters from all retrying together. In any other case, the
+/// delay is `own`.
 fn useful_delay(own: u64, jitter: u64, useful: Option<Duration>) -> u64 {
     match useful.map(nanos) {
         Some(useful) if useful < own => useful + share(own - useful, jitter),

@@ -16,7 +16,8 @@ pub const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 pub const REPLICA_PAUSE: Duration = Duration::from_secs(1);
 /// A timer that fires this late shows that the clock was frozen, as a Worker's clock is during
 /// computation.
-// Against Spectre, Cloudflare advances `Date.now` and `performance.now` only after I/O:
+// As a defence against Spectre, Cloudflare advances `Date.now` and `performance.now` only after
+// I/O:
 // <https://developers.cloudflare.com/workers/runtime-apis/performance>
 pub const LATE_TIMER: Duration = Duration::from_millis(50);
 /// The maximum time that a Worker's HTTP request may compute, with its clock frozen.
@@ -27,11 +28,12 @@ pub const MAX_COMPUTATION: Duration = Duration::from_secs(300);
 /// Workers allows 50 subrequests per invocation, and the application needs some too.
 // See "Subrequests" in <https://developers.cloudflare.com/workers/platform/limits/>.
 pub const MAX_REQUESTS: u32 = 40;
-/// The maximum poll interval. A long wait is worth more requests, because a released lock should
-/// not stay free for minutes.
+/// The maximum poll interval. A long wait is allowed more requests rather than longer intervals,
+/// because a released lock should not stay unused for minutes.
 pub const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
 
-/// How often a client that calls the scripts of an earlier release checks for the current scripts.
+/// How often a client checks whether a node has the current scripts, after it has fallen back to
+/// the scripts of an earlier Redlatch version.
 pub const SCRIPT_RECHECK: Duration = Duration::from_secs(30);
 
 const MIN_FENCE_RETENTION_SECS: u64 = 60;

@@ -11,14 +11,17 @@ use crate::time::{Instant, nanos};
 /// shorter than a round trip, a call could go stale before the next slots come free.
 pub const FRESH: Duration = Duration::from_millis(1000);
 
-/// How many calls may overtake the queue for each call that its caller has cancelled.
+/// Each time a caller cancels a queued call, this many newer calls may overtake the queue.
 ///
-/// With fewer, at 90 % load the queue returns to FIFO before the backlog from a hang has drained,
-/// and callers time out again. With many more, a single cancellation delays a whole burst.
+/// With a lower value, at 90 % load, the queue would return to FIFO before the backlog from a hang
+/// has drained, and callers would time out again. With a much higher value, a single cancellation
+/// would delay a whole burst.
 const OVERTAKES_PER_ABANDONED: u32 = 64;
 
-/// The size up to which a new window doubles. Beyond it, doubling could make hundreds of attempts
-/// time out on a distant link before their latency shows that the link is full.
+/// The initial slow-start threshold: a new window doubles in each round trip up to this size.
+///
+/// On a distant link, latency shows only late that the link is full. Doubling further could make
+/// hundreds of attempts time out before then.
 const INITIAL_THRESHOLD: u32 = 256;
 
 /// The transport between a client and its nodes.
@@ -65,10 +68,12 @@ pub struct Sample {
 /// the target delay. So the window is large on a distant link, and small on a low-bandwidth link or
 /// in a busy process.
 ///
-/// **Outages.** A timeout says nothing about the link's capacity. So the size stays, the limit
-/// drops to a few probes, and the first reply restores the limit. On a distant link with
-/// intermittent stalls, throttling would stop the attempts just when they can succeed. So after a
-/// spurious outage on a distant link, the next outage must be confirmed before the limit drops.
+/// **Outages.** A timeout says nothing about the link's capacity, so it does not change the size.
+/// Instead the window is *throttled*: [`limit`](Self::limit) drops to a few probe attempts, until
+/// the first reply restores it. An outage is *spurious* if a reply ends it before it is confirmed.
+/// After a spurious outage on a distant link, the next outage must be confirmed before the limit
+/// drops. Such a link may stall intermittently, and throttling would stop the attempts just when
+/// they can succeed.
 ///
 /// **Order.** If callers have deadlines, a FIFO queue is metastable: after a hang, it starts only
 /// calls that are about to be cancelled, and never drains (Bronson et al., "Metastable Failures in
@@ -82,13 +87,15 @@ pub struct Policy {
     /// least `size`, and falls only slowly, so the window recovers quickly from a stall.
     threshold: u32,
     smoothed_nanos: u64,
-    /// The lowest `smoothed_nanos` since the link was last nearly empty.
+    /// The base latency, without queueing: the lowest `smoothed_nanos` since the link was last
+    /// nearly empty. It is `u64::MAX` before the first reply.
     base_nanos: u64,
-    /// Whether the link has a long round trip. Set once the base latency exceeds half the node
-    /// timeout, and an attempt has succeeded with more attempts in flight than the initial window
-    /// allows. A high base latency alone could also mean a very slow transport.
+    /// Whether the link has a long round trip. It is set once two things hold together: the base
+    /// latency exceeds half the node timeout, and an attempt has succeeded with more than
+    /// `Bounds::initial` attempts in flight. The first alone could also mean a very slow transport.
     is_distant: bool,
-    /// Set while each reply is slower than the target.
+    /// Since when every reply has been slower than the target latency; `None` if the latest was
+    /// not.
     slow_since: Option<Instant>,
     /// The latest send time of any attempt to which a majority has replied.
     newest_replied: Instant,
@@ -98,8 +105,9 @@ pub struct Policy {
     outage: Option<Outage>,
     /// Whether the latest outage ended before it was confirmed.
     was_spurious: bool,
-    /// Until when a partial outage is assumed. If an attempt fails although a later attempt got its
-    /// replies, this is set to one node timeout from then.
+    /// Until when a partial outage is assumed, or `None`. An outage is partial if an attempt fails
+    /// although a later attempt got its replies. Each such failure sets this to one node timeout
+    /// ahead.
     partial_outage_until: Option<Instant>,
     /// The total length of the confirmed outages before `outage`.
     past_outage_nanos: u64,
@@ -113,17 +121,18 @@ struct Outage {
     /// When the outage counts as confirmed, unless a reply arrives first. One failure proves
     /// nothing, because a stalled process misses all its deadlines.
     confirmed_at: Instant,
-    /// When the latest failure becomes too old to say anything about the nodes.
+    /// One node timeout after the latest failure. From then on, that failure is too old to show
+    /// that the nodes are still down, and `on_idle` ends the outage.
     stale_at: Instant,
-    /// Whether nodes reply, but late.
+    /// Whether the nodes do reply, but after the timeout. Only one slot may be used then.
     is_congested: bool,
-    /// Whether the limit has dropped.
+    /// Whether `Policy::limit` has dropped to `Bounds::probes`.
     is_throttled: bool,
 }
 
 /// The slot limits of one kind of link.
 struct Bounds {
-    /// The limit in an outage.
+    /// How many attempts may be in flight during an outage, to probe the nodes.
     probes: u32,
     min: u32,
     initial: u32,
@@ -181,8 +190,9 @@ impl Policy {
 
     /// Chooses the next call, if there is a slot for it.
     ///
-    /// `is_queued` says which lanes have calls. `may_overtake` requires that the newest call is
-    /// [`FRESH`] and the first for its lock, and that no call has waited for [`max_overtaken`].
+    /// `is_queued` says which lanes have calls. Pass `true` for `may_overtake` only if all of these
+    /// hold: the newest call is [`FRESH`], no earlier call for its lock is queued, and no queued
+    /// call has waited for [`max_overtaken`].
     pub fn next(
         &mut self,
         used: [u32; 2],
@@ -235,14 +245,16 @@ impl Policy {
     }
 
     fn measure(&mut self, now: Instant, sample: Sample, latency: u64) {
-        // Average over at most as many samples as there were attempts in flight. So the first
-        // attempt of a burst replaces what an earlier burst has measured.
+        // Update the moving average. It spans up to 8 samples, but no more than there were attempts
+        // in flight. The first attempt of a burst is alone in flight, so its latency replaces the
+        // average of an earlier burst.
         let weight = if self.smoothed_nanos == 0 { 1 } else { sample.in_flight.clamp(1, 8).into() };
         self.smoothed_nanos = self.smoothed_nanos - self.smoothed_nanos / weight + latency / weight;
 
-        // Raise the base latency only if the network itself has become slower. There are two signs
-        // of that: latency is high with few attempts in flight, or a smaller window has not helped
-        // for longer than any stall lasts.
+        // The base latency falls freely, but rises only if the network itself has become slower.
+        // There are two signs of that. Latency is high although few attempts are in flight
+        // (`is_link_empty`). Or it has stayed above the target for longer than any stall lasts,
+        // although the window was shrinking (`stays_slow`).
         let Bounds { probes, min, initial, .. } = self.link.bounds();
         let few = min.max(probes.min(self.size / 2));
         let is_link_empty = sample.in_flight <= few && sample.sent_at >= self.settled_at;
@@ -259,8 +271,8 @@ impl Policy {
     fn resize(&mut self, now: Instant, sample: Sample, latency: u64, is_limited: bool) {
         let Bounds { min, initial, max, .. } = self.link.bounds();
 
-        // The smoothed latency lags, so resize only if it and this sample are on the same side of
-        // the target.
+        // The smoothed latency lags behind the link. So shrink the window only if both the smoothed
+        // latency and this sample exceed the target, and grow it only if neither does.
         let (base, target) = (self.base_nanos, self.target_nanos(sample.node_timeout));
         let lower = latency.min(self.smoothed_nanos);
         let upper = latency.max(self.smoothed_nanos);
@@ -275,14 +287,15 @@ impl Policy {
             }
             self.threshold -= 1;
         } else if upper <= target && is_limited {
-            // Compare with `<=`: the fitting size is rounded down, so with `<` a small window would
-            // never grow.
+            // Compare `size` and `fitting_size` with `<=`. `fitting_size` rounds down, so with `<`
+            // a small window would never grow.
             if self.size < self.threshold || self.size <= fitting_size(sample, target, upper) {
                 self.size = max.min(self.size + 1);
             }
         } else if upper <= base + (target - base) / 4 {
-            // Latency is low, so keep `initial` slots free beyond the number that was in flight.
-            // Behind a proxy that shards, calls for a hung shard would otherwise fill the window.
+            // Latency is low, so grow the window to `initial` slots more than were in flight.
+            // Behind a proxy that shards, calls for a hung shard would otherwise fill the window
+            // and block the calls for other shards.
             self.size = self.size.max(sample.in_flight + initial).min(max);
         }
 
@@ -321,9 +334,10 @@ impl Policy {
 
     /// Records a reply that has missed its node timeout.
     ///
-    /// In an outage, a late reply suggests that the nodes are only draining this client's own
-    /// backlog. On a very slow transport, even the probes can sustain that backlog. So only one
-    /// probe remains, and the outage is confirmed up to ten timeouts later.
+    /// In an outage, a late reply suggests that the nodes are up, and are only working through this
+    /// client's own backlog. On a very slow transport, even the probe attempts can keep that
+    /// backlog from draining. So the limit may drop to one attempt, and confirming the outage is
+    /// postponed, to at most ten node timeouts after it began.
     pub fn on_late_reply(&mut self, now: Instant, node_timeout: Duration) {
         let Some(outage) = &mut self.outage else { return };
         // Tell congestion from a hang by the latency before the outage. Before a hang, replies are
@@ -336,8 +350,9 @@ impl Policy {
         }
     }
 
-    /// Records that a call has found the window empty. An idle client cannot have seen the nodes
-    /// recover, so the outage ends unless an attempt has just failed.
+    /// Records that a new call has found no attempt in flight. The nodes may have recovered
+    /// unnoticed while the client was idle, so this ends the outage, unless an attempt has just
+    /// failed.
     pub fn on_idle(&mut self, now: Instant) {
         if self.outage.is_some_and(|outage| now >= outage.stale_at) {
             self.end_outage(now);
@@ -356,7 +371,8 @@ impl Policy {
         self.outage = None;
     }
 
-    /// Returns the time from which the current outage counts, unless a reply comes first.
+    /// Returns when the current outage counts as confirmed, unless a reply arrives first. Returns
+    /// `None` if there is no outage.
     #[must_use]
     pub fn outage_confirmed_at(&self) -> Option<Instant> {
         self.outage.map(|outage| outage.confirmed_at)
@@ -380,19 +396,22 @@ impl Policy {
     fn target_nanos(&self, node_timeout: Duration) -> u64 {
         let (base, timeout) = (self.base_nanos, nanos(node_timeout));
 
-        // Let queueing use at most a quarter of the time between the base latency and the timeout.
-        // The rest stays in reserve, because the size overshoots for a round trip. A third would be
-        // too much: on a link with 300 ms of latency, proposals would arrive so late that the nodes
-        // replace them, and each fence would need a seal.
+        // The target is the base latency plus an allowed queueing delay. That delay is at most a
+        // quarter of `timeout - base`. The rest stays in reserve, because the window's size
+        // overshoots for a round trip. A third would be too much: on a link with 300 ms of latency,
+        // proposed fences would arrive so late that the nodes replace them, and each fence would
+        // need a seal.
         let reserve_limit = timeout.saturating_sub(base) / 4;
         base.saturating_add((timeout / 8).max(base / 2).min(reserve_limit))
     }
 }
 
-/// Returns the size that would have the `target` latency if the link is full, by Little's law.
+/// Returns the window size at which a full link would have the target latency. By Little's law,
+/// that is `in_flight * target / latency`.
 ///
-/// The calculation starts from the attempts that were in flight with the sample. The current size
-/// has changed since, and correcting it again for each sample would make it oscillate.
+/// The formula uses the sample's `in_flight` rather than the current size. The size has been
+/// corrected since the sample was sent, and correcting it again for each sample would make it
+/// oscillate.
 fn fitting_size(sample: Sample, target_nanos: u64, latency_nanos: u64) -> u32 {
     let size = u64::from(sample.in_flight).saturating_mul(target_nanos) / latency_nanos.max(1);
     size.try_into().unwrap_or(u32::MAX)
@@ -416,9 +435,10 @@ impl Link {
 /// Returns how long newer calls may overtake a queued call with this `wait`: three quarters of the
 /// wait, so that the rest remains for the call's attempts.
 ///
-/// The wait is clamped to between 10 s and 40 s. Without the lower bound, callers with a short wait
-/// and a deadline would keep the queue FIFO. The upper bound is needed because only the oldest call
-/// of each lane is checked against its limit.
+/// `wait` is first clamped to between 10 s and 40 s. Without the lower bound, calls with a short
+/// wait would soon forbid all overtaking, and the queue would stay FIFO although callers have
+/// deadlines. The upper bound is needed because only the oldest call of each lane is checked: a
+/// long limit there would hide the shorter limits of the calls behind it.
 #[must_use]
 pub fn max_overtaken(wait: Duration) -> Duration {
     const SECOND: u64 = 1_000_000_000;

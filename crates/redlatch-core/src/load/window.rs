@@ -13,12 +13,14 @@ pub struct Window<T> {
     policy: Policy,
     /// The slots in use, for each lane. Each [`Slot`] counts until it is [freed](Self::free).
     used: [u32; 2],
-    /// The queued calls of each lane, by the numbers of their tickets, which increase.
+    /// The queued calls of each lane, keyed by ticket number. The numbers increase, so the first
+    /// entry is the oldest call.
     lanes: [BTreeMap<u64, Queued<T>>; 2],
     last_number: u64,
     /// The number of queued first attempts for each lock that has any.
     per_lock: BTreeMap<u64, u32>,
-    /// The first attempts that may overtake, oldest first. Some may have left the queue.
+    /// The calls in `Lane::First` that may overtake the queue, oldest first, each with the time at
+    /// which it was queued and its ticket number. Some may have left the queue since.
     fresh: VecDeque<(Instant, u64)>,
 }
 
@@ -186,7 +188,8 @@ impl<T> Window<T> {
         self.used[slot.lane as usize] -= 1;
     }
 
-    /// Makes sure that the last entry of `fresh` is a queued call that may still overtake.
+    /// Drops the entries of `fresh` that are older than `FRESH`, and trailing entries whose calls
+    /// have left the queue. The last entry, if any, is then a call that may overtake.
     fn forget_stale(&mut self, now: Instant) {
         while self.fresh.front().is_some_and(|(at, _)| now >= at.saturating_add(FRESH)) {
             self.fresh.pop_front();

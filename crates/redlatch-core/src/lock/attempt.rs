@@ -18,8 +18,9 @@ pub(crate) struct Attempt {
     round: Round,
     /// The end of the application's wait. Nothing is granted from then on (R13).
     wait_deadline: Instant,
-    /// For each node that rejected or is quarantined, the key's ttl or the quarantine's remaining
-    /// time, rounded up.
+    /// For each node, the time until it can accept, in milliseconds and rounded up. That is the
+    /// key's ttl if the node rejected, or the rest of its quarantine. It is `u32::MAX` if a
+    /// rejection reported no ttl, and 0 for all other nodes.
     remaining_ms: [u32; MAX_NODES],
     sealing: Sealing,
     pub(crate) grant: Grant,
@@ -31,7 +32,8 @@ pub(crate) enum Grant {
     Immediate,
     /// The session waits for more replies.
     Deferred,
-    /// A node has the key of a client whose majority may be disjoint from ours.
+    /// The attempt fails. A node has reported a holder with another node list, whose majority may
+    /// be disjoint from ours.
     Vetoed,
 }
 
@@ -89,8 +91,8 @@ impl Attempt {
         self.round.sent.plus_nanos(config.validity_nanos())
     }
 
-    /// Returns the deadline for a grant: from then on, too little validity would be left (R2), or
-    /// the wait is over (R13).
+    /// Returns the deadline for a grant. It is the earlier of two times: when too little validity
+    /// would be left (R2), and when the wait ends (R13).
     fn limit(&self, config: &Config) -> Instant {
         self.round.sent.plus_nanos(config.grant_limit_nanos()).min(self.wait_deadline)
     }
@@ -184,8 +186,8 @@ impl Attempt {
         self.remaining_ms[node.index()] = remaining_ms;
     }
 
-    /// Raises the lower fences to the largest one if a majority has the token but disagrees on the
-    /// fence.
+    /// Schedules seals if a majority has the token but no majority has reported the same fence. The
+    /// seals raise the lower fences to the largest one.
     fn seal_where_needed(&mut self, config: &Config, now: Instant) {
         if self.needs_seal(config.quorum()) && now >= self.seal_from() {
             self.sealing.start(self.holding(), self.deadline(config, now));
@@ -199,10 +201,11 @@ impl Attempt {
             && self.sealing.best(holding).1.len() < quorum.majority()
     }
 
-    /// Returns when sealing may begin. A reader waits for pending replies, which may show that a
-    /// majority already has the fence of other readers (R19).
+    /// Returns when sealing may begin. A writer seals immediately. A reader first waits for pending
+    /// replies: they may show that a majority already has the fence that other readers share (R19).
     ///
-    /// It waits for only half of the round: if a node hangs, the seals need the other half.
+    /// The reader waits for only half of the time until the round's deadline. If a node hangs, the
+    /// seals need the other half.
     fn seal_from(&self) -> Instant {
         let Round { sent, deadline, .. } = self.round;
         let waits = self.token.is_shared() && self.round.is_open();
@@ -236,7 +239,7 @@ impl Attempt {
             self.seal_where_needed(config, now);
         }
 
-        // R2: exactly at the limit, too little validity is left.
+        // R2: compare with `<`, because exactly at `limit` too little validity is left.
         let in_time = now < self.limit(config);
         match self.verdict(config.quorum()) {
             Verdict::Won if in_time && self.grant == Grant::Immediate => {
@@ -278,8 +281,8 @@ impl Attempt {
         let (accepted, open) = if pending.is_empty() {
             (self.sealing.registered(holding, self.sealing.mark), self.sealing.open())
         } else {
-            // Count all nodes that have the token: a pending node may still report a fence that
-            // they can be sealed to.
+            // Count every node that has the token, whatever its fence. A pending node may still
+            // report a higher fence, and seals can then raise them all to it.
             (holding, pending)
         };
         let possible = accepted.union(open);
@@ -298,9 +301,11 @@ impl Attempt {
 
     /// Returns why the attempt failed.
     ///
-    /// Unless time ran out, the cause is contention if a node rejected and a majority has replied
-    /// or still may. It is quarantine if the quarantined nodes would complete that majority.
-    /// Otherwise too few nodes replied.
+    /// If time has not run out, the first of these causes that applies is returned:
+    ///
+    /// 1. `Contended`: a node has rejected, and a majority has voted or still may.
+    /// 2. `Quarantined`: the quarantined nodes would complete such a majority.
+    /// 3. `NoQuorum`: too few nodes replied.
     fn cause(&self, config: &Config, now: Instant) -> Cause {
         let quorum = config.quorum();
         let tally = self.round.tally;
@@ -332,8 +337,11 @@ impl Attempt {
         !accepted.is_empty() && is_short && !rejected.is_empty()
     }
 
-    /// Returns the time until a majority of keys can be free: the q-th smallest time that the nodes
-    /// reported (R13). A key that this attempt set counts as free, because it will be released.
+    /// Returns the time until the key can be free on a majority, or `None` if the replies do not
+    /// tell.
+    ///
+    /// With a majority of q nodes, this is the q-th smallest time that the nodes reported (R13). A
+    /// key that this attempt has set counts as free, because it will be released.
     pub(crate) fn useful_after(&self, quorum: Quorum) -> Option<Duration> {
         let tally = self.round.tally;
         let mut sorted = [u32::MAX; MAX_NODES];
@@ -344,7 +352,8 @@ impl Attempt {
 
         let mut millis = sorted[quorum.majority() - 1];
         if self.grant == Grant::Vetoed {
-            // After a veto, the keys on all rejecting nodes have to expire.
+            // After a veto, a free majority is not enough: any node with the other holder's key
+            // would veto again. So wait until the keys on all rejecting nodes have expired.
             for node in tally.rejected {
                 millis = millis.max(self.remaining_ms[node.index()]);
             }
@@ -369,7 +378,7 @@ struct Sealing {
     deadline: Instant,
     unsent: NodeSet,
     sent_to: NodeSet,
-    /// Nodes whose key no longer had the token.
+    /// Nodes that rejected a seal, because their key no longer had the token.
     rejected: NodeSet,
     unknown: NodeSet,
 }
@@ -385,22 +394,25 @@ impl Sealing {
         unknown: NodeSet::EMPTY,
     };
 
-    /// Records a node's fence. It never decreases, so the larger of two reports is the later.
+    /// Records the fence that a node has reported. A node's fence never decreases, so if replies
+    /// arrive out of order, the larger fence is the current one.
     fn note(&mut self, node: NodeId, fence: Option<Fence>) {
         let reported = &mut self.reported[node.index()];
         *reported = fence.map_or(0, Fence::get).max(*reported);
     }
 
-    /// Returns the round number for seals to the current `mark`: its low 32 bits. They are unique
-    /// enough, because the mark only rises, and fences with equal low bits are proposed more than
-    /// an hour apart.
+    /// Returns the round number for seals, which is the low 32 bits of `mark`.
+    ///
+    /// That is enough to tell an attempt's seals apart. `mark` only rises, and fences are times in
+    /// microseconds, so two with equal low bits are proposed more than an hour apart.
     const fn round(&self) -> u32 {
         self.mark as u32
     }
 
     fn on_reply(&mut self, id: &CommandId, reply: &Reply) {
         let node = id.node;
-        // R7: a failed seal for a lower mark does not count against the current mark.
+        // R7: check whether this reply is for the current `mark`. If a seal for an earlier, lower
+        // `mark` fails, the node may still accept the current seal.
         let current = id.round == self.round();
         if current {
             self.unsent.remove(node);

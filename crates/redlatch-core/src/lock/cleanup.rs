@@ -19,14 +19,16 @@ pub(crate) struct Cleanup {
     rounds_sent: u32,
     /// Nodes that may still have the token in their key.
     unreleased: NodeSet,
-    /// For each node, the first round whose replies count: the round of its latest `reopen`.
+    /// For each node, the first round whose replies count. `reopen` and `start_over` raise it, so
+    /// that a reply to an earlier release cannot mark the node as released.
     counts_since: [u32; MAX_NODES],
     unsent: NodeSet,
     /// Nodes whose last release got no usable reply.
     unknown: NodeSet,
     /// Nodes that have not replied to a repair, which may land after their release (R22).
     repairing: NodeSet,
-    /// Nodes in `repairing` whose release has found no key.
+    /// Nodes in `repairing` whose release has found no key. They count as released once they reply
+    /// that the repair has not set the key either.
     empty: NodeSet,
     /// When to retry the nodes in `unreleased`. The interval doubles each time.
     retry_at: Instant,
@@ -36,7 +38,7 @@ pub(crate) struct Cleanup {
     then: Then,
 }
 
-/// The step after a cleanup.
+/// The outcome that the application waits for while a cleanup runs, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Then {
     /// The application waits for [`Event::Released`](crate::Event::Released).
@@ -140,7 +142,8 @@ impl Cleanup {
     }
 
     pub(crate) fn on_reply(&mut self, id: &CommandId, reply: &Reply) {
-        // R7: ignore older releases, which may have run before the command that set the key.
+        // R7: ignore the reply to a release from before `counts_since`. That release may have run
+        // before the command that set the key.
         if id.round < self.counts_since[id.node.index()] {
             return;
         }
@@ -243,7 +246,8 @@ impl Cleanup {
         self.interval_nanos = self.interval_nanos.saturating_add(self.interval_nanos);
     }
 
-    /// Returns the release's outcome once, as soon as the outcome is certain.
+    /// Returns the release's outcome as soon as it is certain, if the application waits for it
+    /// (`Then::Report`). All later calls return `None`.
     pub(crate) fn report(&mut self, quorum: Quorum) -> Option<Released> {
         let majority = quorum.majority();
         let free = quorum.nodes().minus(self.unreleased).minus(self.unknown).len();

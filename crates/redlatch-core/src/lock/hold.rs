@@ -20,7 +20,7 @@ pub(crate) struct Hold {
     promises: Promises,
     /// Nodes that rejected an extension or a seal: the token is gone there.
     rejected: NodeSet,
-    /// When the maximum hold time ends (R14).
+    /// When the maximum hold time ends (R14); `Instant::MAX` without automatic renewal.
     hold_until: Instant,
     /// When the last key will have expired.
     expires_at: Instant,
@@ -29,7 +29,7 @@ pub(crate) struct Hold {
     repairs: Repairs,
 }
 
-/// The latest extension by more than the lock's ttl.
+/// The latest extension that `extend_for` has requested with a ttl longer than the lock's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct LongExtension {
     ttl: Ttl,
@@ -205,17 +205,20 @@ impl Hold {
 
         let deadline = now.plus_nanos(config.node_timeout_nanos()).min(self.valid_until(config));
         let mut round = Round::new(number, now, deadline, self.sent_to);
-        // Nodes that were never sent an acquire have no key, and nodes on probation do not vote
-        // (R22).
+        // Count two kinds of node as unknown from the start, so that the round does not wait for
+        // them. Nodes that were never sent an acquire have no key, and nodes on probation do not
+        // vote (R22).
         round.tally.unknown =
             config.quorum().nodes().minus(self.sent_to).union(self.on_probation());
         self.extension = Extension::Running(round);
 
-        // Only writers repair. A reader's repair would be rejected by a waiting writer, and a
-        // reader's acquire raises the fence.
+        // Track the extension for repairs only if this is a writer's lock. A repair is an acquire,
+        // and a reader's acquire has two problems: nodes reject it while a writer is waiting, and
+        // it raises the fence.
         if config.renewal().is_some() && !self.token.is_shared() {
-            // The timer also starts retries of an `extend_for` with a longer ttl. Do not count such
-            // a retry as a renewal, which would trigger repairs: a hand-over may follow it.
+            // Only a renewal triggers repairs. The timer also retries a failed `extend_for` with a
+            // longer ttl, but do not count that as a renewal. A hand-over may follow it, and the
+            // new owner would not know of the repairs.
             let is_renewal = is_due && self.wanted_ttl(config) == config.ttl();
             self.repairs.on_extension(now, number, is_renewal);
         }
@@ -230,8 +233,8 @@ impl Hold {
         self.expires_at = self.expires_at.max(now.plus_nanos(expiry_nanos));
     }
 
-    /// Sets `ttl` for the extension that begins now as round `number`. Returns `false` if the
-    /// extension already has at least that ttl.
+    /// Makes the extension that begins now, as round `number`, use the longer `ttl`. Returns
+    /// `false` and changes nothing if the extension would use at least that ttl anyway.
     pub(crate) fn lengthen(&mut self, config: &Config, ttl: Ttl, number: u32) -> bool {
         let is_longer = ttl > self.wanted_ttl(config);
         if is_longer {
@@ -270,19 +273,23 @@ impl Hold {
         self.repairs.on_reply(id, reply);
 
         match (id.kind, reply) {
-            // R22: a node on probation promises nothing.
+            // R22: record no promise for a node on probation. But its acceptance may be the one
+            // that ends the probation.
             (_, Reply::Accepted { .. }) if self.on_probation().contains(id.node) => {
                 self.end_probation(config);
             }
             // R1: each acceptance is a promise that counts from when its command was sent, even if
             // it is late or belongs to an earlier round.
             (Kind::Acquire | Kind::Extend, Reply::Accepted { .. }) => {
-                // After a node has rejected an extension, ignore its acceptances of commands that
-                // were sent before the rejection. They do not prove that it has the key now.
+                // If the node has rejected an extension, ignore its acceptances of commands that
+                // were sent before the rejection arrived: they do not prove that it has the key
+                // now. For such a node, `promises.of` returns the time of the rejection.
                 if !self.rejected.contains(id.node) || id.sent >= self.promises.of(id.node) {
                     self.rejected.remove(id.node);
 
-                    // The promise uses its command's ttl, which is at least the lock's ttl.
+                    // Compute the promise from the long extension's ttl if this reply belongs to
+                    // its latest round. In any other case use the lock's ttl, which is the shortest
+                    // that a command can have.
                     let long = self.long.filter(|long| long.round == id.round);
                     let ttl = long.map_or(config.ttl(), |long| long.ttl);
                     let validity_nanos = config.drift().validity_nanos(ttl);

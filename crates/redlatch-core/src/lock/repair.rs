@@ -7,9 +7,11 @@
 //!     └── accepts a later extension, as a majority without it does ─ restored
 //! ```
 //!
-//! The reply to a repair proves too little to count as a vote. A delayed repair can land after
-//! another client has held the lock, and a replayed repair does not extend the key. But a majority
-//! that has had the token throughout shows that no other client has held the lock.
+//! A repaired node does not vote immediately, because its reply to the repair proves too little. A
+//! delayed repair can land after another client has held the lock, and a replayed repair does not
+//! extend the key. So the node stays on probation until a majority of other nodes accepts a later
+//! extension. They have had the token throughout, which shows that no other client has held the
+//! lock.
 
 use crate::command::{CommandId, Kind, Reply};
 use crate::quorum::{NodeId, NodeSet};
@@ -23,20 +25,23 @@ pub(super) struct Repairs {
     on_probation: NodeSet,
     /// The nodes on probation that have replied that they have the token.
     restored: NodeSet,
-    /// The nodes on probation on which the latest repair may still land.
+    /// The nodes on probation whose latest repair has no reply yet, and so may still run.
     in_flight: NodeSet,
-    /// `None` before the first extension, and always for a lock that is not repaired.
+    /// The latest extension. It is `None` before the first one, and always for a lock that makes no
+    /// repairs: a reader's lock, or one without automatic renewal.
     latest: Option<Extension>,
 }
 
-/// The latest extension. It outlives its round, because some nodes often reply after the majority.
+/// The replies to the latest extension. They are still collected after its round is decided,
+/// because some nodes often reply after the majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Extension {
     round: u32,
     sent: Instant,
     is_renewal: bool,
     is_won: bool,
-    /// The nodes that were `restored` before this extension began.
+    /// The nodes that were `restored` before this extension began. Only they can end their
+    /// probation by accepting it.
     candidates: NodeSet,
     accepted: NodeSet,
     rejected: NodeSet,
@@ -93,8 +98,8 @@ impl Repairs {
                 latest.candidates.remove(node);
                 self.restored.remove(node);
             }
-            // An accepted extension also shows that the node has the token, so it restores a node
-            // whose reply to the repair was lost.
+            // Mark the node as restored if it accepts an extension, which also shows that it has
+            // the token. This covers a node whose reply to the repair was lost.
             (Kind::Extend, Reply::Accepted { .. }) if !latest.rejected.contains(node) => {
                 if self.on_probation.contains(node) {
                     latest.accepted.insert(node);
@@ -121,8 +126,9 @@ impl Repairs {
         }
     }
 
-    /// Ends the probation of the nodes that have passed it. Returns them, and the time from which
-    /// their promises count.
+    /// Ends the probation of the `candidates` that have accepted the latest extension. Returns
+    /// these nodes, and the extension's send time, from which their promises count. Returns `None`
+    /// unless a majority has accepted that extension.
     pub(super) fn take_passed(&mut self) -> Option<(NodeSet, Instant)> {
         let latest = self.latest.as_mut().filter(|latest| latest.is_won)?;
         let passed = latest.candidates.intersection(latest.accepted);

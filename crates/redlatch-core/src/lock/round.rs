@@ -5,8 +5,10 @@ use crate::lease::Token;
 use crate::quorum::{NodeId, NodeSet, Tally, Vote};
 use crate::time::Instant;
 
-/// Commands of one kind to a set of nodes. For computing validity, they all count as sent at the
-/// `now` of the input that caused them, before any byte can leave (R1).
+/// A round of commands of one kind, one for each of a set of nodes.
+///
+/// Validity is computed as if all were sent at `sent`. That is the `now` of the input that started
+/// the round, so it is before any byte can leave (R1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Round {
     pub(crate) number: u32,

@@ -4,13 +4,15 @@ use crate::command::{CommandId, Kind};
 use crate::lease::Token;
 use crate::quorum::NodeSet;
 
-/// How many commands a lock has sent, and may send.
+/// How many commands a lock has sent (`used`), and may send (`max`). A `max` of `u32::MAX` means
+/// that there is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Budget {
     pub(crate) max: u32,
     pub(crate) used: u32,
-    /// The latest token that was released. `sent_to` has the nodes that were sent a release since
-    /// they last accepted the token.
+    /// The latest token for which a release was sent; `None` before the first release. `sent_to`
+    /// has the nodes that were sent a release since they last accepted this token. Another release
+    /// to them would be a duplicate.
     released: Option<Token>,
     sent_to: NodeSet,
 }
@@ -19,15 +21,16 @@ impl Budget {
     pub(crate) const UNLIMITED: Self =
         Self { max: u32::MAX, used: 0, released: None, sent_to: NodeSet::EMPTY };
 
-    /// Counts a command, or returns `false` if it is a repeated release that can be skipped.
+    /// Returns `true` if the command is to be sent, and charges it to the budget. Returns `false`
+    /// only for a duplicate release, during an acquire or once the budget is used up.
     pub(crate) fn allows(&mut self, id: &CommandId, is_acquiring: bool) -> bool {
         if self.max == u32::MAX || matches!(id.kind, Kind::Extend | Kind::Repair) {
             return true;
         }
 
         if id.kind == Kind::Release {
-            // Reset `sent_to` only for a newer token. An older token is released again only on a
-            // single node, after that node has accepted it late.
+            // Reset `sent_to` only for a newer attempt's token. A release of an older token starts
+            // no new round: it goes to a single node, which has accepted that token late.
             if self.released.is_none_or(|released| released.attempt() < id.token.attempt()) {
                 self.released = Some(id.token);
                 self.sent_to = NodeSet::EMPTY;
@@ -44,7 +47,8 @@ impl Budget {
         true
     }
 
-    /// R6: a node that has accepted the token after its release needs another release.
+    /// Records that a node has accepted a command. Unless that was a release, the node may have set
+    /// the key after its release ran, so its next release is no duplicate (R6).
     pub(crate) fn accepted(&mut self, id: &CommandId) {
         if id.kind != Kind::Release {
             self.sent_to.remove(id.node);
@@ -57,7 +61,8 @@ impl Budget {
         self.sent_to = NodeSet::EMPTY;
     }
 
-    /// Returns how many commands remain after reserving one attempt, or `None` without a limit.
+    /// Returns how many commands remain after setting aside one attempt, which takes up to three
+    /// for each node. Returns `None` if there is no limit.
     pub(crate) fn spare(&self, nodes: usize) -> Option<u32> {
         if self.max == u32::MAX {
             return None;

@@ -4,10 +4,12 @@ use crate::command::Reply;
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::time::Instant;
 
-/// The nodes that had nothing to delete when a lease was released.
+/// Tracks which nodes had no key to delete when a lease was released. If too many had none, the
+/// lease was lost before its release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Deletions {
-    /// The end of the lease. Later, a key may be missing because it has expired.
+    /// The end of the lease. After this time, a missing key proves nothing, because it may have
+    /// expired.
     valid_until: Instant,
     /// The number of releases in flight to each node.
     in_flight: [u8; MAX_NODES],
@@ -17,9 +19,10 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    /// Starts tracking the release of a lease that ends at `valid_until`. Nodes `on_probation`
-    /// count as missing, because a repaired key does not show that the lock was held throughout
-    /// (R22).
+    /// Starts tracking the release of a lease that ends at `valid_until`.
+    ///
+    /// The nodes `on_probation` count as missing from the start. They had lost the key and were
+    /// repaired, so their key does not show that the lock was held throughout (R22).
     pub(super) const fn before(valid_until: Instant, on_probation: NodeSet) -> Self {
         let in_flight = [0; MAX_NODES];
         Self { valid_until, in_flight, deleted: NodeSet::EMPTY, missing: on_probation }
@@ -27,8 +30,9 @@ impl Deletions {
 
     /// Records that a release was sent.
     ///
-    /// If two releases to a node are in flight, one of them always finds no key. So the node is no
-    /// evidence of a loss, unless the session waits for both replies (`waits_for_both`).
+    /// If two releases to a node are in flight, one of them always finds no key, even if the lease
+    /// was intact. So assume that the node had the key, unless the session waits for both replies
+    /// (`waits_for_both`).
     pub(super) const fn note_sent(&mut self, node: NodeId, waits_for_both: bool) {
         let in_flight = &mut self.in_flight[node.index()];
         *in_flight = in_flight.saturating_add(1);

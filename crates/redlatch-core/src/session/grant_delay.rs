@@ -8,13 +8,15 @@ use crate::time::Instant;
 /// Decides how long an attempt waits for further replies after it has reached a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct GrantDelay {
-    /// Nodes that have reported a conflicting list. They get the full node timeout.
+    /// Nodes that have reported a holder with a conflicting node list. The grant waits for their
+    /// replies for up to the full node timeout.
     pub(crate) awaited: NodeSet,
-    /// The minimum wait for all other nodes; 0 unless this is the client's first acquire.
+    /// How long the grant waits at least for nodes that are not in `awaited`. This is 0, for no
+    /// wait, except in the client's first acquire.
     pub(crate) first_wait_nanos: u64,
     /// The conflicting node list that vetoed the latest attempt.
     pub(crate) suspect: Option<Digest>,
-    /// When the latest attempt got its majority.
+    /// When the latest attempt got its majority; `None` until then.
     won_at: Option<Instant>,
 }
 
@@ -44,7 +46,8 @@ impl GrantDelay {
             0
         };
 
-        // Wait at most a quarter of the time left, so that a hung node cannot fail the attempt.
+        // Wait for at most a quarter of the time until the attempt's deadline, so that a hung node
+        // cannot make the attempt miss it.
         won_at.plus_nanos(wait.min(majority.limit.nanos_since(won_at) / 4))
     }
 }

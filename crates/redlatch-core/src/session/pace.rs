@@ -2,57 +2,87 @@
 //!
 //! # Model
 //!
-//! A poller gets no notifications. Peeking early wastes a command. Peeking late leaves the lock
-//! unused, and risks missing the poller's reservation of 500 ms.
+//! A poller gets no notifications, so it has to choose the *delay* between two peeks. If the delay
+//! is too short, a command is wasted. If it is too long, the lock stays unused, and the poller may
+//! miss the 500 ms for which the nodes reserve the key for it.
 //!
-//! The queue is modelled as moving at a steady rate of one holder per *turn*. The estimated turn is
-//! the largest of the measured time per holder, the time since the queue last moved, and three
-//! round trips. With the current holder half done, the expected wait is `(ahead + 1/2) * turn`. The
-//! poller sleeps for half of that and peeks again, so its pauses shrink as it nears the front.
-//! Turns may suddenly get shorter, so a delay is capped at `MAX_DELAY_NANOS` plus two round trips
-//! for each waiter ahead. A reader's cap ignores the waiters ahead.
+//! The queue is modelled as moving at a steady rate of one holder per `turn`. Let `ahead` be the
+//! number of waiters ahead, `rtt` the round-trip time, and `stalled_for` the time since the queue
+//! last moved. If the current holder is half done, the expected wait is `(ahead + 1/2) * turn`. The
+//! delay is half of the expected wait, so it shrinks as the poller nears the front:
 //!
-//! A command budget limits the number of peeks, which adjusts the pause:
+//! ```text
+//! turn     = max(measured time per holder, stalled_for, 3 * rtt)
+//! quickest = 2 * ahead * rtt                 (0 for a reader)
+//! base     = min((ahead + 1/2) * turn / 2, 400 ms + quickest)
+//! ```
 //!
-//! - With ample peeks, a writer caps its pauses further, to correct a wrong estimate early.
-//! - While the queue stands still, pauses grow until the peeks are spread evenly over the wait.
-//! - A lower bound makes the peeks last for the whole wait if each pause is three times the
-//!   previous one. With scarce peeks, a second lower bound spaces them out.
+//! `base` is capped because turns may suddenly get shorter. `quickest` is the time that the waiters
+//! ahead would need at their fastest. Without a command budget, the delay is `max(base, 1 ms)`.
+//!
+//! # With a command budget
+//!
+//! A budget allows only `peeks` more peeks. The poller has waited for the time `waited`, and the
+//! time `rest` remains until its last attempt. `turn` is now at least 20 ms, and the delay gets one
+//! more upper bound and three lower bounds. The lower bounds take precedence:
+//!
+//! ```text
+//! cautious = min(max(quickest, ahead * 20 ms) + 50 ms, max(2 * waited, 400 ms))
+//! delay    = max(
+//!     min(base, cautious),                       (1)
+//!     min(rest / (peeks + 1), stalled_for / 2),  (2)
+//!     rest / 3^peeks,                            (3)
+//!     400 ms / (peeks + 1),                      (4)
+//! )
+//! ```
+//!
+//! 1. `cautious` applies only to a writer with `peeks > AMPLE_PEEKS`. Such a poller can afford
+//!    extra peeks, which correct a wrong estimate of `turn` early.
+//! 2. While the queue stands still, the delay grows until the peeks are spread evenly over `rest`.
+//! 3. With this delay, the peeks still last for the whole wait if each later delay is three times
+//!    the previous one. The term is capped at 400 ms at the front of a moving queue.
+//! 4. This term applies only if `peeks <= SCARCE_PEEKS`. It keeps the poller from spending its last
+//!    peeks within one turn.
 
 use crate::time::Instant;
 
 const MILLI: u64 = 1_000_000;
-/// The first waiter peeks at least this often, so that it finds its reservation of 500 ms.
+/// The longest delay for the first waiter in the queue, so that it peeks during its reservation of
+/// 500 ms. Only a command budget can force a longer delay.
 const MAX_DELAY_NANOS: u64 = 400 * MILLI;
-/// How long a queue counts as moving after it has advanced. It allows for the waiter ahead to use
-/// its whole reservation, and then to do its work.
+/// How long a queue counts as moving after it has advanced. This is enough time for the waiter
+/// ahead to use up its whole reservation, and then to do its work.
 const MAX_MOVING_NANOS: u64 = 1_200 * MILLI;
-/// With more peeks than this in its budget, a poller spends some to correct its estimates.
+/// If a writer's budget allows more peeks than this, it shortens its delays, so that it notices a
+/// wrong estimate early.
 const AMPLE_PEEKS: u32 = 15;
-/// A cap on pauses if peeks are ample: how much longer a pause may be than the time that the
-/// waiters ahead would need at their fastest.
+/// With more than `AMPLE_PEEKS` peeks left, a writer's delay is capped. The cap is the time that
+/// the waiters ahead would need at their fastest, plus this margin.
 const MAX_AMPLE_DELAY_NANOS: u64 = 50 * MILLI;
-/// With this many peeks or fewer, a poller spaces them out.
+/// If the budget allows this many peeks or fewer, each delay is at least
+/// `MAX_DELAY_NANOS / (peeks + 1)`.
 const SCARCE_PEEKS: u32 = 13;
-/// The resolution of timers.
+/// The shortest delay without a budget, which is the resolution of timers.
 const MIN_DELAY_NANOS: u64 = MILLI;
-/// The shortest turn that a poller with a budget assumes. It cannot afford to track faster turns.
+/// The lower bound on the estimated time per holder, if the poller has a command budget. Following
+/// a faster queue would take too many peeks.
 const MIN_LIMITED_TURN_NANOS: u64 = 20 * MILLI;
 
 /// A poller's estimate of how fast its queue moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Pace {
     pub(crate) round_trip_nanos: u64,
-    /// The lowest number of waiters ahead seen so far. The minimum is kept because one node may lag
-    /// a turn behind another.
+    /// The lowest number of waiters ahead that a node has reported; `u32::MAX` before the first
+    /// report. One node may lag a turn behind another, so a report that is higher by one is
+    /// ignored.
     fewest_ahead: u32,
     /// When `fewest_ahead` last changed.
     moved_at: Instant,
     /// When a node last reported the number of waiters ahead.
     observed_at: Instant,
-    /// Until when the queue counts as moving.
+    /// The queue counts as moving until this time; `Instant::ZERO` if it has not been seen to move.
     moves_until: Instant,
-    /// The estimated time per holder, from the latest turns.
+    /// The estimated time per holder, measured over the latest turns; 0 until the queue has moved.
     turn_nanos: u64,
     /// Whether the poller is a reader. A reader is admitted together with the readers ahead of it,
     /// so its turn can be near however long the queue is.
@@ -90,17 +120,17 @@ impl Pace {
     pub(crate) fn observe(&mut self, now: Instant, ahead: u32, is_reserved: bool) -> bool {
         let is_first_report = self.fewest_ahead == u32::MAX;
         let has_moved = ahead < self.fewest_ahead && !is_first_report;
-        // Take a reservation as a sign of movement only in the first report: a holder with a short
-        // ttl always looks like a reservation.
+        // A reserved key shows that the lock is changing hands. Use that sign only in the first
+        // report, because a holder's key with a short ttl looks like a reservation in every report.
         let is_moving = has_moved || (is_reserved && is_first_report);
         if is_moving {
             self.moves_until = now.plus_nanos(MAX_MOVING_NANOS);
         }
 
         if has_moved {
-            // For the first estimate, divide by one extra turn, because the first holder may be
-            // unusually slow. Erring low is cheaper: an underestimate costs a peek, but an
-            // overestimate leaves the lock unused.
+            // Estimate the time per holder as the elapsed time divided by `turns`. The first holder
+            // may be unusually slow, so the first estimate divides by `turns + 1`. Erring low is
+            // cheaper: an underestimate costs a peek, but an overestimate leaves the lock unused.
             let turns = u64::from(self.fewest_ahead - ahead);
             self.turn_nanos = match self.turn_nanos {
                 0 => now.nanos_since(self.observed_at) / (turns + 1),
@@ -108,8 +138,8 @@ impl Pace {
             };
         }
 
-        // Also accept a count that has grown by more than one: waiters that start together reach a
-        // node in any order.
+        // Store `ahead` if it has fallen, or if it has grown by more than one. It can grow because
+        // waiters that start together reach a node in any order.
         if ahead < self.fewest_ahead || ahead - self.fewest_ahead > 1 {
             self.fewest_ahead = ahead;
             self.moved_at = now;
@@ -118,7 +148,8 @@ impl Pace {
         has_moved
     }
 
-    /// Returns `true` if so few waiters were ahead that the poller's turn may have come since.
+    /// Returns `true` if it is plausible that the poller's turn has come since the latest report.
+    /// That is so for a reader, with at most one waiter ahead, and before the first report.
     pub(crate) const fn is_near(&self) -> bool {
         self.is_reader || self.fewest_ahead <= 1 || self.fewest_ahead == u32::MAX
     }
@@ -129,8 +160,9 @@ impl Pace {
         self.fewest_ahead <= 1 && now < self.moves_until
     }
 
-    /// Returns the time until the next peek. `peeks` is the budget for the rest of the wait, or
-    /// `None` without a limit.
+    /// Returns the delay until the next peek. The module documentation has the formulas.
+    ///
+    /// `peeks` is how many more peeks the command budget allows, or `None` without a budget.
     pub(crate) fn delay_nanos(
         &self,
         now: Instant,
@@ -147,29 +179,32 @@ impl Pace {
         let turn = self.turn_nanos.max(stalled_for).max(3 * round_trip);
         let turn = if peeks.is_some() { turn.max(MIN_LIMITED_TURN_NANOS) } else { turn };
 
-        // Sleep half of the expected wait, with a cap, because the next holders may be quick.
+        // Compute `base`: half of the expected wait. Cap it, because the next holders may be much
+        // quicker than the previous ones.
         let quickest = if self.is_reader { 0 } else { 2 * ahead * round_trip };
         let delay = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_DELAY_NANOS + quickest);
         let Some(peeks) = peeks else { return delay.max(MIN_DELAY_NANOS) };
 
-        // Cap the pause further if peeks are ample, so that the time waited at most triples between
-        // two peeks. While many waiters arrive, turns and round trips are unusually slow, and a
-        // waiter that sleeps too long delays all others.
+        // If the budget has peeks to spare, cap the delay at `cautious`. Unless the delay is 400 ms
+        // or less, the total time waited then at most triples between two peeks. The cap is needed
+        // because turns and round trips are unusually slow while many waiters arrive, which
+        // inflates the estimate. A waiter that peeks too late holds up all others.
         let soonest = quickest.max(ahead * MIN_LIMITED_TURN_NANOS) + MAX_AMPLE_DELAY_NANOS;
         let cautious = soonest.min(waited_nanos.saturating_mul(2).max(MAX_DELAY_NANOS));
         let is_ample = peeks > AMPLE_PEEKS && !self.is_reader;
         let delay = if is_ample { delay.min(cautious) } else { delay };
 
-        // The pause that spreads the peeks and the last attempt evenly over the rest of the wait.
-        // Pauses grow towards it while the queue stands still: the longer a holder has kept the
-        // lock, the more likely it keeps it for the whole wait.
+        // `even` is the delay that spreads the peeks and the last attempt evenly over the rest of
+        // the wait. While the queue stands still, the delay grows towards `even`: the longer a
+        // holder has kept the lock, the more likely it keeps it for the whole wait.
         let even = rest_nanos / (u64::from(peeks) + 1);
 
-        // The minimum pause for which the peeks last the whole wait, if each pause triples.
+        // `least` is a lower bound on the delay. From it, the remaining peeks can still cover the
+        // rest of the wait, if each delay is three times the previous one.
         let least = rest_nanos / 3_u64.saturating_pow(peeks);
         let least = if self.is_imminent(now) { least.min(MAX_DELAY_NANOS) } else { least };
-        // Space out scarce peeks. With short round trips, the poller could otherwise spend them all
-        // within one turn.
+        // Raise `least` if few peeks are left. With short round trips, the poller could otherwise
+        // spend them all within one turn.
         let least = if peeks > SCARCE_PEEKS {
             least
         } else {

@@ -1,13 +1,15 @@
 //! Lets a call survive a transient failure, if its driver can recognize such failures (R21).
 //!
-//! - A node is *away* (unavailable) if it has no connection, or replies that it temporarily cannot
-//!   write. While a released lease blocks a majority, that node gets *reminders*, which are retries
-//!   of the release.
+//! - A node is *unavailable* if it has no connection, or replies that it temporarily cannot write.
+//!   The keys of a released lease may remain on so many nodes that no client can get a majority.
+//!   While they do, an unavailable node gets *reminders*, which are retries of the release.
 //! - A node is *cold* if it needs a new connection, or its connection may have died while idle. If
-//!   a release or a single-attempt acquire times out on cold nodes, its verdict is withheld for a
-//!   grace period, the *overtime*. A release is confirmed if a majority replies in that period. An
-//!   acquire waits for a majority to reply to the release that undoes its attempt, and then makes a
-//!   second attempt. By then, the keys of the first attempt can no longer reject the second.
+//!   a release or a single-attempt acquire times out on cold nodes, the session withholds the
+//!   failure (the *verdict*) for a grace period, the *overtime*.
+//!
+//! A release is confirmed if a majority replies during the overtime. An acquire first waits until a
+//! majority has replied to the release that undoes its attempt, and then makes a second attempt. By
+//! then, the keys of the first attempt can no longer reject the second.
 
 use core::mem;
 use core::time::Duration;
@@ -19,8 +21,8 @@ use crate::event::{Cause, Event, Released};
 use crate::quorum::{NodeId, NodeSet};
 use crate::time::{Instant, nanos};
 
-/// The fixed intervals between reminders: one while the application waits for the release, and one
-/// after the application has its result.
+/// The fixed intervals between reminders. The short one applies while the application waits for the
+/// release, and the long one after the release's result was reported.
 const AWAITED_INTERVAL_NANOS: u64 = 50_000_000;
 const BACKGROUND_INTERVAL_NANOS: u64 = 1_000_000_000;
 /// The overtime that an unavailable node gets, in case it comes back just before its timeout.
@@ -50,11 +52,13 @@ pub enum Execution {
 /// The recovery state of one acquire, or of the release of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recovery {
-    /// When the application released its lease; `None` for an acquire. So a failed attempt gets no
-    /// reminders after its verdict, which matters because there can be any number of failed
+    /// When the application released its lease; `None` during an acquire.
+    ///
+    /// Outside the overtime, reminders are sent only if this is set. A failed attempt thus gets
+    /// none once its failure is reported. That matters because there can be any number of failed
     /// attempts.
     released_at: Option<Instant>,
-    /// The nodes that get a reminder at `remind_at`.
+    /// The nodes that get a reminder at `remind_at`, which is `Instant::MAX` if none is scheduled.
     unavailable: NodeSet,
     remind_at: Instant,
     /// The nodes whose next command is a reminder.
@@ -97,7 +101,8 @@ impl Recovery {
         (at < Instant::MAX).then_some(at)
     }
 
-    /// Records that a command has completed. It `is_late` if its node timeout has passed.
+    /// Updates `cleared` and `cold` when a command completes. `is_late` means that the command's
+    /// node timeout has passed.
     pub(super) fn note(&mut self, id: &CommandId, reply: &Reply, is_late: bool) {
         let has_reply = matches!(reply, Reply::Accepted { .. } | Reply::Rejected { .. });
         if id.kind == Kind::Release && has_reply && self.overtime != Overtime::Over {
@@ -149,8 +154,9 @@ impl<E> Session<E> {
             return self.handle_failure(now, id, error, false);
         }
 
-        // Do not pass the failure to the lock. It keeps waiting for a reply, so this node gets as
-        // much time as an unresponsive node.
+        // Do not pass the failure to `self.lock`, which could report the release as unconfirmed
+        // immediately. It keeps waiting for a reply instead, so this node gets the full node
+        // timeout, like an unresponsive node.
         self.in_flight = self.in_flight.saturating_sub(1);
         self.lock.handle_timeout(now);
         self.responses.begin(self.now);
@@ -203,7 +209,8 @@ impl<E> Session<E> {
         self.recovery.remind(NodeSet::from_iter([node]), at);
     }
 
-    /// Starts the overtime if it could change `verdict`. Returns `true` if it was started.
+    /// Withholds the event `verdict` and starts the overtime, if more time for the cold nodes could
+    /// change the outcome. Returns `true` if the event was withheld.
     pub(super) fn hold_back(&mut self, verdict: Event) -> bool {
         let Overtime::Unused { length_nanos } = self.recovery.overtime else { return false };
         let cold = self.recovery.cold;
@@ -217,8 +224,8 @@ impl<E> Session<E> {
             (Stage::Acquiring, Event::Failed { cause: Cause::NoQuorum, tally }) if may_retry => {
                 self.recovery.cold = cold.union(tally.accepted);
                 self.recovery.cleared = NodeSet::EMPTY;
-                // Schedule a reminder, because the first release goes out behind the acquire, on
-                // the same connection, which may be dead.
+                // Schedule a reminder for the cold nodes. The attempt's first release is sent
+                // behind the acquire on the same connection, and that connection may be dead.
                 self.recovery.remind(cold, self.now.plus_nanos(AWAITED_INTERVAL_NANOS));
             }
             (Stage::Releasing(_), Event::Released(Released::Unconfirmed { .. })) => {}
@@ -244,8 +251,8 @@ impl<E> Session<E> {
         true
     }
 
-    /// Returns `true` if these nodes may have rejected the second attempt because of the first
-    /// attempt's keys.
+    /// Returns `true` if the second attempt may have failed on the first attempt's leftover keys.
+    /// That is possible if none of the `rejected` nodes has replied to the first attempt's release.
     pub(super) fn may_be_own_keys(&self, rejected: NodeSet) -> bool {
         let Recovery { overtime, cleared, .. } = self.recovery;
         overtime == Overtime::Over && rejected.intersection(cleared).is_empty()

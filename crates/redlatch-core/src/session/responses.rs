@@ -1,4 +1,4 @@
-//! The nodes' responses that explain an event.
+//! Records how each node responded, so that an error message can explain an event.
 
 use core::time::Duration;
 
@@ -56,21 +56,24 @@ impl<E> Response<E> {
     }
 }
 
-/// The responses to the latest `Question`, and to the earlier tries of the same call.
+/// Each node's response to the latest `Question`, which is one attempt, extension or release. If a
+/// node has not responded to it, its response to an earlier try of the same call is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Responses<E> {
     pub(crate) question: Option<Question>,
     /// The deadline for the replies to `question`.
     pub(crate) due: Instant,
-    /// The next question and its deadline. It takes effect only after the event that ended the
-    /// previous question was reported: a late timer can end one extension and begin the next.
+    /// The question that `begin` will switch to, and its deadline. The switch waits until the event
+    /// for the current question has been reported. Both can exist together, because one late timer
+    /// can end an extension and begin the next.
     next: Option<(Question, Instant)>,
     by_node: [Response<E>; MAX_NODES],
-    /// The nodes whose entry belongs to the latest question, and not to an earlier try.
+    /// The nodes whose entry in `by_node` is a response to `question`, and not to an earlier try.
     current: NodeSet,
-    /// The nodes that have sent any reply since an earlier try began; `replied_by` is that try's
-    /// deadline. This detects a hung node even if tries follow each other so quickly that the
-    /// latest try never reaches its deadline.
+    /// The nodes that have responded to any try in the current observation period. The period
+    /// begins with one try, and ends at that try's deadline, `replied_by`. A node that is missing
+    /// here by then is hung. `due` alone cannot show that, because each try may be replaced by the
+    /// next before its deadline.
     replied: NodeSet,
     replied_by: Instant,
 }
@@ -124,8 +127,8 @@ impl<E> Responses<E> {
         self.due = due;
     }
 
-    /// Records a response. `is_cut_short` means that the wait ended before the command completed.
-    /// The failure of such a command does not replace an earlier failure.
+    /// Records a response. `is_cut_short` means that the acquire's wait ended before the command
+    /// completed. If such a command fails, the node's earlier error is kept instead of the new one.
     pub(crate) fn note(&mut self, id: &CommandId, response: Response<E>, is_cut_short: bool) {
         let is_current = self.question == Some(id.question());
         let is_late = self.is_about(&id.question()) && !self.current.contains(id.node);
@@ -165,8 +168,8 @@ impl<E> Responses<E> {
         }
     }
 
-    /// Returns `true` if the node has been unresponsive for a node timeout, and has no more
-    /// informative error.
+    /// Returns `true` if the node has not responded for a node timeout. Returns `false` if an error
+    /// is recorded for the node, because that error explains more than a timeout.
     fn is_hung(&self, node: NodeId, now: Instant) -> bool {
         let has_missed_all = now >= self.replied_by && !self.replied.contains(node);
         let has_missed_latest = now >= self.due && !self.current.contains(node);

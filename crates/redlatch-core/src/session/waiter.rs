@@ -1,8 +1,9 @@
 //! How a session waits in the queues of the nodes, as a listener or as a poller (R18).
 //!
-//! The [`Lock`] makes the attempts, and sends the releases that join and leave the queues. The
-//! waiter adds its waiting mode to those releases, and repeats them before its queue entry expires.
-//! In between it *peeks*, which queries a node for the waiter's standing:
+//! The [`Lock`] makes the attempts. A client joins and leaves a node's queue with a release
+//! command, which the lock sends too. The waiter adds its waiting mode (listener or poller) to
+//! those releases, and repeats them before its queue entry expires. In between it *peeks*: it
+//! queries one node for its `Standing` in the queue.
 //!
 //! ```text
 //!              rejected            `Behind`, after a pause
@@ -35,8 +36,8 @@ pub(crate) struct Waiter {
     started: Instant,
     /// How long the call waited in the client before this acquire started.
     pub(crate) waited_nanos: u64,
-    /// When the acquire started by the client's wall clock, in µs. Known only if it proposed a
-    /// fence.
+    /// When the acquire started by the client's wall clock, in µs. It is taken from the proposed
+    /// fence, so it is `None` for an acquire without a fence.
     started_micros: Option<u64>,
     /// Whether this waiter, rather than the driver, has set the lock's queue position.
     pub(crate) has_set_position: bool,
@@ -47,31 +48,34 @@ pub(crate) struct Waiter {
     listening: NodeSet,
     /// When the latest releases that join the queues were sent; `None` while not queued.
     joined_at: Option<Instant>,
-    /// The nodes that have replied to the joining releases with a standing. `turn` has the nodes
-    /// that reported `Turn`.
+    /// The nodes that have reported a `Standing` since the waiter last joined the queues. A node
+    /// does that only if it treats the waiter as a poller. `turn` has those that reported `Turn`.
     placed: NodeSet,
     turn: NodeSet,
-    /// Nodes to peek at. A node is excluded until it replies to its latest peek.
+    /// The nodes that may get the next peek. A node is removed when it is sent a peek, and added
+    /// again when it replies.
     watched: NodeSet,
-    /// Nodes that have replied to a peek with `Turn` or `Join`. Other nodes are preferred for
-    /// peeks, because a node that lacks the holder's key would keep giving these replies as a false
-    /// alarm.
+    /// Nodes that have replied to a peek with `Turn` or `Join`. Peeks go to other nodes if
+    /// possible. A node that lacks the holder's key would give these replies to every peek,
+    /// although the lock is still held.
     suspect: NodeSet,
     /// The round-robin cursor: the next peek goes to the first eligible node from this index on.
     cursor: u8,
     peek_at: Instant,
-    /// A peek that was not handed out yet.
+    /// The node for a peek that is due, until `poll_peek` returns that peek.
     peek: Option<NodeId>,
-    /// How many attempts have followed a `Turn`.
+    /// How many attempts a `Turn` has triggered since the queue last moved. `take_turn` uses this
+    /// for its backoff.
     turns: u8,
-    /// Whether the attempt after a `Turn` is scheduled. Later replies do not reschedule it.
+    /// Whether `take_turn` has scheduled the next attempt. While this is set, further reports of
+    /// the standing are ignored.
     has_turn: bool,
     pace: Pace,
 }
 
 impl Waiter {
-    /// Creates a waiter. If the driver has given `lock` a position, it is assumed to listen to all
-    /// nodes until it reports otherwise.
+    /// Creates a waiter. If the driver has set a queue position on `lock`, the waiter assumes that
+    /// the driver listens to all nodes, until `on_listening` says otherwise.
     pub(crate) fn new(
         now: Instant,
         lock: &Lock,
@@ -104,8 +108,9 @@ impl Waiter {
     /// Sets the lock's queue position on a rejection. Call this before the lock handles the
     /// rejection.
     ///
-    /// The position is the start of the wait according to the median of the nodes' clocks. Each
-    /// node's own time of arrival would not work, because it differs between nodes.
+    /// The position is the time at which the wait began, according to the median of the nodes'
+    /// clocks. It must be the same on all nodes, so a node cannot use the time at which the waiter
+    /// reached it.
     pub(crate) fn on_rejected(
         &mut self,
         now: Instant,
@@ -146,8 +151,8 @@ impl Waiter {
                     && self.joined_at.is_none()
                 {
                     if !self.can_join(lock, budget) {
-                        // Stay out of the queue: the budget does not cover joining it and leaving
-                        // it again.
+                        // Turn this release into one that does not join the queue. The budget has
+                        // too few commands left to join it and to leave it again.
                         *position = position.of(Waiting::Leaves);
                         command.id.joins = false;
                         return;
@@ -165,8 +170,8 @@ impl Waiter {
                 if lock.queued_wait().is_none() && self.stop() {
                     budget.forget_releases();
                 }
-                // R19: tell the node explicitly that this writer `Leaves`. Otherwise the node would
-                // infer from a second attempt that the writer is still waiting.
+                // R19: mark this writer's release as `Leaves`. Without the mark, the node would
+                // take an attempt number above 1 as a sign that the writer is still waiting.
                 if token.attempt() > 1 && !token.is_shared() {
                     *position = Some(QueuePosition::since_millis(0).of(Waiting::Leaves));
                 }
@@ -200,7 +205,8 @@ impl Waiter {
         self.watched.insert(id.node);
         self.placed.insert(id.node);
         if is_peek || self.placed.len() <= majority {
-            // Measure only the fastest majority, so that a slow node does not delay peeks.
+            // Of the replies to a join, use only the first majority as round-trip samples. A slow
+            // node would otherwise lengthen the delays between peeks.
             self.pace.note_round_trip(now.nanos_since(id.sent));
         }
         if standing == Standing::Turn {
@@ -226,7 +232,8 @@ impl Waiter {
             Standing::Join if is_peek && self.can_join(lock, budget) => {
                 return self.join_again(lock, budget);
             }
-            // Keep the planned peek: other nodes may still report `Turn`.
+            // Only a minority has reported `Turn` so far, and other nodes may follow. Leave the
+            // peek that is already scheduled as it is.
             Standing::Turn if self.peek_at < Instant::MAX => {}
             Standing::Turn | Standing::Join => {
                 let others_reply_at = now.plus_nanos(self.pace.round_trip_nanos);
@@ -243,8 +250,8 @@ impl Waiter {
 
         let will_peek = self.peek_at < Instant::MAX;
         let is_behind_others = self.placed.len() >= majority && self.turn.len() < majority;
-        // Postpone the timed attempts, because peeks also find a free key. Keep them if the
-        // application relies on the timing of its attempts.
+        // Postpone the attempts that the retry policy has scheduled, because a peek also finds out
+        // when the key is free. Keep them if the application relies on their timing (`is_counted`).
         let may_put_off = !lock.config().retry().is_counted() && (will_peek || has_end(lock));
         if is_behind_others && may_put_off {
             lock.set_retry_at(if will_peek { Instant::MAX } else { self.last_attempt_at(lock) });
@@ -311,7 +318,8 @@ impl Waiter {
         self.watched = NodeSet::EMPTY;
         self.has_turn = false;
 
-        // Delay the next attempt until the nodes have reported this poller's standing.
+        // Postpone a poller's next attempt to two round trips from now or later. That gives the
+        // nodes time to reply to the join with the poller's standing.
         let replied_at = now.plus_nanos(2 * self.pace.round_trip_nanos);
         let awaits_standing = self.polls(lock) && !lock.config().retry().is_counted();
         if awaits_standing && replied_at < wait.wait_deadline {
@@ -337,14 +345,18 @@ impl Waiter {
         self.joined_at.take().is_some()
     }
 
-    /// Schedules an attempt, with exponential backoff after repeated failures. Nodes keep replying
-    /// `Turn` while attempts fail for another reason, such as a holder with a different node list
-    /// (R20).
+    /// Schedules an attempt because the nodes have reported `Turn`.
+    ///
+    /// The first two attempts start immediately, and later ones back off exponentially. Backoff is
+    /// needed because nodes keep reporting `Turn` if the attempts fail for another reason, such as
+    /// a holder with a different node list (R20).
     fn take_turn(&mut self, now: Instant, lock: &mut Lock, budget: &Budget) {
         let nodes = lock.config().quorum().nodes().len();
         let rest = self.last_attempt_at(lock).nanos_since(now);
 
-        // Spread the attempts that the budget allows over the rest of the wait.
+        // `even` is the delay that spreads the remaining attempts evenly over the rest of the wait.
+        // A failed attempt costs two commands for each node. `even` is 0 if there is no budget, or
+        // the attempts are not to be spread.
         let is_spread = has_end(lock) && !lock.config().retry().is_counted();
         let even = match budget.spare(nodes) {
             Some(spare) if is_spread => rest / (u64::from(spare) / (2 * nodes as u64) + 1),
@@ -386,9 +398,11 @@ impl Waiter {
         self.peek_at = if peeks == Some(0) { Instant::MAX } else { at };
     }
 
-    /// Returns when a listener should retry if a reservation for another waiter has rejected its
-    /// attempt. If that reservation expires unused, no release follows, so the listener would not
-    /// be notified.
+    /// Returns when a listener should retry after a reservation for another waiter has rejected its
+    /// attempt, or `None` if that is not the case.
+    ///
+    /// The listener needs this timer because the reservation may expire unused. No release would
+    /// follow, so no node would notify the listener.
     fn after_reservation(&self, lock: &Lock, wait: &QueuedWait) -> Option<Instant> {
         let free_in = nanos(wait.free_in?);
         // Jitter keeps the listeners from all retrying at the same time.
@@ -398,8 +412,8 @@ impl Waiter {
         (is_needed && !lock.config().retry().is_counted()).then_some(at)
     }
 
-    /// Returns `true` if a second node should confirm a `Turn` before the attempt: the turn is
-    /// unexpected, or the budget may allow no further attempt.
+    /// Returns `true` if the poller should peek at a second node before it acts on a `Turn`. It
+    /// does so if it did not expect its turn yet, or if the budget may allow only one more attempt.
     fn needs_confirmation(&self, now: Instant, lock: &Lock, budget: &Budget) -> bool {
         let nodes = lock.config().quorum().nodes().len();
         let is_last = budget.spare(nodes).is_some_and(|spare| spare as usize <= 3 * nodes);
@@ -416,21 +430,22 @@ impl Waiter {
         lock.wait_deadline().minus_nanos(4 * self.pace.round_trip_nanos + 10 * MILLI)
     }
 
-    /// Returns `true` if fewer than a majority of the nodes would notify this waiter.
+    /// Returns `true` if this waiter has to poll, because fewer than a majority of the nodes would
+    /// notify it.
     fn polls(&self, lock: &Lock) -> bool {
         self.listening.minus(self.placed).len() < lock.config().quorum().majority()
     }
 
-    /// Picks the node to peek at, round-robin. Nodes that reported `Turn` or raised a false alarm
-    /// come last.
+    /// Picks the node to peek at, round-robin among `watched`. Nodes in `turn` or `suspect` are
+    /// picked only if there is no other.
     fn next_node(&self) -> Option<NodeId> {
         let trusted = self.watched.minus(self.turn).minus(self.suspect);
         let nodes = if trusted.is_empty() { self.watched } else { trusted };
         nodes.minus(NodeSet::first(self.cursor.into())).iter().chain(nodes).next()
     }
 
-    /// Returns how many peeks the budget allows, after reserving one attempt and the queue renewals
-    /// for the whole wait.
+    /// Returns how many more peeks the budget allows, or `None` if there is no limit. Commands are
+    /// set aside for one attempt, and for renewing the queue entry until the wait ends.
     fn peeks(&self, now: Instant, lock: &Lock, budget: &Budget) -> Option<u32> {
         let nodes = lock.config().quorum().nodes().len();
         if self.pace.is_imminent(now) {
@@ -469,15 +484,16 @@ impl Waiter {
 fn place_millis(rest_nanos: u64) -> u16 {
     let millis = (rest_nanos / MILLI + 1).min(PLACE_MS);
 
-    // Avoid a value of exactly `RESERVATION_MS`. A reservation overwrites a poller's deadline, and
-    // if that leaves the deadline unchanged, the script concludes that the queue entry is gone. The
+    // Never return exactly `RESERVATION_MS`. When the script reserves the key for a poller, it
+    // overwrites the poller's deadline. If that write changes nothing, the script concludes that
+    // the queue entry is gone. With this value, the old and new deadline could be equal, and the
     // reservation could then not move to an earlier waiter.
     let millis = if millis == RESERVATION_MS { millis + 1 } else { millis };
     millis as u16
 }
 
-/// Returns `true` if the wait has a deadline. Without a deadline there is no period to spread a
-/// budget over, and the attempts keep the delays of the retry policy.
+/// Returns `true` if the wait has a deadline. A budget can only be spread over a finite wait, so
+/// without a deadline the attempts keep the delays of the retry policy.
 fn has_end(lock: &Lock) -> bool {
     lock.wait_deadline() < Instant::MAX
 }
