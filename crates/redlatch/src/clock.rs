@@ -50,8 +50,8 @@ pub(crate) async fn timeout<F: Future>(
 #[derive(Debug)]
 pub(crate) struct Elapsed;
 
-/// A reusable timer for a loop that checks the clock whenever it wakes up. It may fire early, which
-/// is cheaper than resetting the timer each time.
+/// A reusable timer that may fire early. It is reset only for an earlier deadline, which is cheaper
+/// than resetting it each time. The caller must check the clock after each wakeup.
 #[derive(Default)]
 pub(crate) struct Alarm(Option<(Instant, Sleep)>);
 

@@ -27,7 +27,8 @@ use crate::sync::lock;
 
 const MILLION: i128 = 1_000_000;
 
-/// The clock's current rate, in effect since `since`. At that instant the clock showed `read`.
+/// How the faulty clock runs. When the real clock showed `since`, the faulty clock showed `read`.
+/// From then on, it runs faster by `ppm` parts per million.
 #[derive(Clone, Copy, Debug)]
 struct Course {
     since: Instant,

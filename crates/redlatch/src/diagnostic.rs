@@ -347,8 +347,8 @@ impl Problem {
                 "list a primary instead, or make this server one (`REPLICAOF NO ONE`)",
             ),
             Self::Evicts { policy } => {
-                // `volatile-ttl` evicts the keys that expire soonest, and locks expire before
-                // fences.
+                // `volatile-ttl` evicts the keys that expire soonest. Lock keys expire before fence
+                // keys, so the message says that locks are evicted first.
                 let what = match policy.as_str() {
                     "volatile-ttl" => "locks, those that expire next first, and then fence numbers",
                     _ => "locks and fence numbers",

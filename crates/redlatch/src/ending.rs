@@ -47,7 +47,8 @@ impl Closing {
 /// The state of a lock's holder, which its guard shares with the engine.
 #[derive(Default)]
 pub(crate) struct HolderState {
-    /// Set once a view has reported the lease as over, so that no view reports it as held later.
+    /// Set once a `LeaseView` has seen the lease expire. From then on, no view reports the lock as
+    /// held, even if an extension succeeds.
     pub(crate) has_seen_end: AtomicBool,
     work: Mutex<Work>,
 }
@@ -85,8 +86,8 @@ pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, Interruption
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| Interruption::Panicked(Mutex::new(panic)))
 }
 
-/// Lets a call that makes several acquires wait for their releases, without waiting for the
-/// releases of other calls.
+/// Tracks the locks that one call has started, such as the attempts of `lead` or `once`. The call
+/// can then wait until these locks are released, without waiting for the locks of other calls.
 #[derive(Default)]
 pub(crate) struct Cleanups(watch::Sender<()>);
 
@@ -98,13 +99,14 @@ impl Cleanups {
         self.0.subscribe()
     }
 
-    /// Waits for all pending cleanups. The call must have dropped its guards and acquires.
+    /// Waits until each lock of the call has dropped its `PendingCleanup`. The call must first drop
+    /// its guards and its acquire futures, so that their releases start.
     pub(crate) async fn finished(&self) {
         self.0.closed().await;
     }
 
-    /// Returns the result of the call. If `shutdown` has stopped the call, first waits for its
-    /// cleanups.
+    /// Returns `result`. If it is `Error::Closed`, which means that `shutdown` has stopped the
+    /// call, first waits until the call's locks are cleaned up.
     pub(crate) async fn conclude<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         if let Err(Error::Closed) = result {
             self.finished().await;

@@ -69,7 +69,8 @@ thread_local! {
     static ENTERED: RefCell<Option<Arc<dyn Environment>>> = const { RefCell::new(None) };
 }
 
-/// Replaces the real system on all threads that have entered no environment.
+/// A process-wide replacement for the real system. It applies to each thread that is not inside
+/// `enter`.
 pub(crate) static OF_PROCESS: OnceLock<&dyn Environment> = OnceLock::new();
 
 struct System;

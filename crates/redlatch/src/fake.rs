@@ -231,7 +231,8 @@ impl fmt::Debug for Fake {
 struct Cluster {
     nodes: Mutex<Nodes>,
     key_prefix: Vec<u8>,
-    /// The client, once it exists.
+    /// The client's notifications and its engine. `build_fake` sets them once it has built the
+    /// client.
     client: OnceLock<(Arc<Notifications>, Weak<engine::Runner>)>,
 }
 

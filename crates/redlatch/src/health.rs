@@ -25,13 +25,13 @@ const MAX_READING: Duration = Duration::from_secs(1);
 const TRIAL_TTL: Duration = Duration::from_secs(10);
 /// How many locks the check takes for each primary of a cluster.
 ///
-/// The names are random. With this many, the chance that no lock lands on a primary with an even
-/// share of the slots is less than one in a million.
+/// The lock names are random, so the check cannot choose their primaries. If the slots are spread
+/// evenly, the chance that a given primary gets no lock is less than one in a million.
 const TRIALS_PER_PRIMARY: usize = 16;
 /// How many times the clock of a node is read: enough for a median.
 const READINGS: usize = 7;
-/// A node counts as slow if its median latency exceeds the node timeout divided by this number. The
-/// slowest replies take twice the median and more.
+/// A node counts as slow if its median latency exceeds `node_timeout / MAX_LATENCY_SHARE`. The
+/// margin is needed because the slowest replies take twice the median or more.
 const MAX_LATENCY_SHARE: u32 = 2;
 
 /// The result of [`Redlatch::check_health`](crate::Redlatch::check_health).
@@ -82,7 +82,7 @@ struct CheckResults {
     problems: Vec<Problem>,
 }
 
-/// The lock that is taken on each node.
+/// The test lock that the health check takes and releases on each node.
 struct Trial {
     context: Arc<LockContext>,
     token: Token,
@@ -90,7 +90,7 @@ struct Trial {
 }
 
 impl Trial {
-    /// Returns the same trial on a resource whose name ends with `number`.
+    /// Returns a copy of this trial, with `-<number>` appended to the resource name.
     fn numbered(&self, number: usize) -> Self {
         let name = self.context.resources.names().next().unwrap_or_default();
         let resources = Resources::from(format!("-{number}")).prefixed(name);
@@ -156,8 +156,10 @@ fn unreachable_problem(error: &NodeError) -> Problem {
     }
 }
 
-/// Finds an earlier node that shares a server with the node at `index`. Single servers are compared
-/// when the client connects, but a cluster has no single `run_id`.
+/// Reports a problem if the node at `index` shares a server with a node that is listed before it.
+///
+/// This check is for clusters. The client compares single servers by `run_id` when it connects, but
+/// a cluster has no single `run_id`.
 fn same_cluster_problem(
     index: usize,
     nodes: &[Arc<Node>],
@@ -177,8 +179,8 @@ fn count_problem(nodes: usize) -> Option<Problem> {
     }
 }
 
-/// Returns diagnostics for the clocks that differ from the median by more than the uncertainty of
-/// the readings can explain.
+/// Returns a diagnostic for each clock that differs from the median clock by more than `allowance`.
+/// The uncertainty of both readings is subtracted from the difference first.
 fn differing_clocks(
     mut clocks: Vec<(Arc<str>, ClockReading)>,
     allowance: Duration,
@@ -204,9 +206,9 @@ impl CheckResults {
     ) -> Vec<Problem> {
         let latency = self.latency;
         let mut problems = node.problems_in(&self.info);
-        // An old version does not matter if the trial lock has worked.
+        // Don't report an old server version if the trial lock has shown that the scripts work.
         problems.retain(|it| !(self.runs_scripts && matches!(it, Problem::OldServer { .. })));
-        // Do not also report that a replica rejects locks.
+        // A replica is expected to reject locks, so omit `RejectsLocks` if `IsReplica` is reported.
         let is_replica = problems.contains(&Problem::IsReplica);
         let is_new = |it: &&Problem| !(is_replica && matches!(it, Problem::RejectsLocks { .. }));
         problems.extend(self.problems.iter().filter(is_new).cloned());
@@ -232,8 +234,8 @@ async fn run_checks(node: &Arc<Node>, trial: &Trial) -> Result<CheckResults, Nod
         checks.unwrap_or_else(|_| Err(node.timed_out()))
     };
 
-    // Retry after a timeout only if the connection was opened before the check. No other connection
-    // can have died while it was idle.
+    // A connection that was open before the check may have died while idle, so retry after a
+    // timeout. If the check opens the connection itself, don't retry.
     let was_connected = node.generation().is_some();
     if was_connected { node.retry_after_timeout(attempt).await } else { attempt().await }
 }
@@ -253,8 +255,9 @@ impl Prober<'_> {
         let (latency, clock) = self.read_clock().await?;
         let info = clock::timeout(self.node.query_timeout(), self.connection.server_info()).await;
         let info = info.unwrap_or_else(|_| Err(self.node.timed_out()))?;
-        // Skip the trial lock on a cluster primary that is listed as a single server: the result
-        // would depend on the slot of the random name.
+        // Skip the trial lock if the node is one primary of a cluster, but is listed as a single
+        // server. That primary serves only some hash slots, so the result would depend on the slot
+        // of the lock's random name.
         let obstacle = match self.is_part_of_cluster(&info).await? {
             true => Some(Problem::PartOfCluster),
             false => self.lock_problem(trial, info.server_count()).await,
@@ -270,8 +273,8 @@ impl Prober<'_> {
     }
 
     async fn is_part_of_cluster(&self, info: &ServerInfo) -> Result<bool, NodeError> {
-        // Check only our own sockets. The application's connection may be a cluster client, which
-        // reaches all slots.
+        // Check only connections that are our own sockets. A connection from the application may be
+        // a cluster client, which reaches all slots.
         if !info.is_cluster() || self.connection.socket().is_none() {
             return Ok(false);
         }
@@ -294,8 +297,8 @@ impl Prober<'_> {
         }
     }
 
-    /// Returns the median latency, and the clock reading from the fastest reply. A permission error
-    /// still measures the latency.
+    /// Sends `TIME` several times. Returns the median latency, and the clock reading from the
+    /// fastest reply. If the user may not run `TIME`, the error replies still measure the latency.
     async fn read_clock(&self) -> Result<(Duration, Result<ClockReading, NodeError>), NodeError> {
         let (begin, wall) = (clock::now(), clock::wall());
         let mut latencies = Vec::with_capacity(READINGS);
@@ -322,7 +325,8 @@ impl Prober<'_> {
         Ok((median, best.ok_or(failure)))
     }
 
-    /// Takes a lock as clients do, on a resource that no other client knows, and releases it.
+    /// Acquires, extends and releases the trial lock with the commands that clients use. No other
+    /// client knows its resource.
     async fn try_lock(&self, trial: &Trial) -> Result<(), NodeError> {
         // Try without the restart guard, which would quarantine a node that is still fresh.
         let dialect = match trial.context.dialect.with(self.connection.compare) {
@@ -345,8 +349,8 @@ impl Prober<'_> {
         Ok(())
     }
 
-    /// Takes locks on all of the node's `servers`: each has its own ACL permissions, scripts and
-    /// memory.
+    /// Tries a lock on every server of the node. `servers` is their number, which exceeds 1 for a
+    /// cluster. Each server has its own ACL permissions, scripts and memory.
     async fn try_locks(&self, trial: &Trial, servers: usize) -> Result<(), NodeError> {
         self.try_lock(trial).await?;
         if servers == 1 {
@@ -358,8 +362,9 @@ impl Prober<'_> {
         join_all(trials.iter().map(|it| self.try_lock(it))).await.into_iter().collect()
     }
 
-    /// Checks that scripts can read the server's identity, which the restart guard needs. Stores
-    /// the identity under the trial lock's key, not under the guard's.
+    /// Checks that scripts can read the server's identity, which the restart guard needs. The
+    /// script writes the identity to the trial lock's key, so the real restart guard is not
+    /// affected.
     async fn try_guard(&self, trial: &Trial) -> Result<(), NodeError> {
         let key = trial.context.resources.names().next();
         let command = redis::cmd("EVALSHA").arg(DECLARE_FRESH.sha1).arg(1).arg(key).clone();
@@ -376,7 +381,8 @@ impl Prober<'_> {
         (!scripts.is_empty()).then_some(Problem::MissingScripts { scripts })
     }
 
-    /// Returns the reason why the node would not grant locks.
+    /// Tries to take locks on the node. Returns the problem that prevents it, or `None` if it
+    /// works.
     async fn lock_problem(&self, trial: &Trial, servers: usize) -> Option<Problem> {
         if let Dialect::Scripts { .. } = trial.context.dialect.with(self.connection.compare)
             && let Err(error) = self.connection.check_scripts().await
@@ -388,9 +394,9 @@ impl Prober<'_> {
                 return Some(unreachable_problem(&error));
             }
 
-            // Tell a denied key from a denied command. The word "key" alone is not enough, because
-            // the error for a denied command names the user, who may be called `valkey`. See
-            // `getAclErrorMessage` in `acl.c` of Redis 7.2.4.
+            // Find out whether the ACL has denied the key or the command. Looking for "key" is not
+            // enough: the error for a denied command includes the user name, which may be `valkey`.
+            // So also check for " to run ". See `getAclErrorMessage` in `acl.c` of Redis 7.2.4.
             let names_key = error.text.contains("key") && !error.text.contains(" to run ");
             let is_about_key = error.text.starts_with("NOPERM") && names_key;
             let error = error.to_string();
@@ -442,8 +448,8 @@ fn unknown_sync(error: &NodeError) -> Problem {
     unverified(Property::Sync, "CONFIG GET", error)
 }
 
-/// Compares a node's clock with ours at the midpoint between request and reply. Our clock showed
-/// `wall` at `begin`.
+/// Compares a node's reply to `TIME` with our wall clock, at the midpoint between `sent` and
+/// `replied`. `wall` is the time that our wall clock showed at the instant `begin`.
 fn reading(
     value: &redis::Value,
     wall: Duration,

@@ -1,7 +1,8 @@
 //! Human-readable names for the holders of locks.
 //!
-//! Every token begins with the id of its client, and each client writes its name under this id to
-//! the nodes: once an hour, not for each lock.
+//! Every token begins with the id of its client. Each client stores its name on the nodes under
+//! this id, so that others can look up the holder of a token. The name is written once an hour, not
+//! for each lock.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

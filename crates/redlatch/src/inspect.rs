@@ -58,8 +58,8 @@ pub(crate) async fn find_holder(
             let sighting =
                 reply.map_or_else(|it| Sighting::of_error(it.text.as_bytes()), |it| Some(it.0));
             match sighting.map(|it| (it, it.content())) {
-                // Remember a key without a ttl, and report it if no node shows a holder. A rejected
-                // `SET NX` does not reveal such a key.
+                // A key without a ttl is application data, not a lock. Report it if no node shows a
+                // holder, because the rejection of `SET NX` alone does not tell the user about it.
                 Some((_, Content::Record)) => record = Holder::of_content(Content::Record),
                 Some((_, Content::Free | Content::Foreign)) | None => {}
                 Some((it, Content::Lock | Content::Reserved)) => {
@@ -103,8 +103,8 @@ pub(crate) async fn read_key(
     let name = context.resources.names().next().unwrap_or_default();
     let held = node.send(connection, redis::cmd("GET").arg(name).clone()).await;
     let held = match held.map_err(NodeError::from) {
-        // Fall back to `SET`, because the plain dialect's minimal ACL lacks `+get`. This form of
-        // `SET` also returns the value, and changes nothing.
+        // The minimal ACL for the plain dialect lacks `+get`, so read the value with `SET` instead.
+        // With these arguments, `SET` returns the current value, and changes nothing.
         Err(error) if error.kind == NodeErrorKind::Forbidden => {
             let mut get = redis::cmd("SET");
             get.arg(name).arg(&["", "IFEQ", "", "GET", "KEEPTTL"]);
@@ -168,7 +168,8 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
     waiters.into_iter().map(|(_, client)| client).collect()
 }
 
-/// Runs a query on one node, with the timeout for queries that no lock depends on.
+/// Runs a query on one node, with `query_timeout` as its time limit. This is for requests that no
+/// lock depends on, such as an inspection.
 pub(crate) async fn query<T, F: Future<Output = Result<T, NodeError>>>(
     node: &Arc<Node>,
     query: impl Fn(Connection) -> F,

@@ -23,8 +23,8 @@ use crate::sync::lock;
 const MAX_UNUSED: Duration = Duration::from_secs(30);
 /// How often to check whether the connections are still used.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The minimum and maximum delay of the exponential backoff for resubscribing after a failure. Some
-/// users may not subscribe at all.
+/// The minimum and maximum backoff before resubscribing after a failure. The failure can be
+/// permanent, because some Redis users are not allowed to subscribe.
 const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(5));
 
 /// The waiters of a client, and its subscriptions.
@@ -49,16 +49,16 @@ struct Waiters {
 
 struct WaitingLock {
     id: LockId,
-    /// Nodes whose notification the engine has not handled yet. A second notification from such a
-    /// node would be redundant.
+    /// The nodes that have sent a notification that the engine has not handled yet. Until it has,
+    /// further notifications from these nodes are dropped as redundant.
     notified_by: NodeSet,
 }
 
 /// The subscription to one node.
 #[derive(Default)]
 struct Subscription {
-    /// The generation of the node's connection when the subscription began, plus 1; or
-    /// [`Subscription::CLOSED`].
+    /// [`Subscription::CLOSED`] (0) if there is no subscription. For an open subscription, this is
+    /// 1 plus the generation that the node's command connection had when the subscription began.
     generation: AtomicU64,
     /// Ends the current subscription. Each subscription has its own `Notify`, so that a late signal
     /// does not end the next subscription.
@@ -112,7 +112,8 @@ impl Notifications {
         })
     }
 
-    /// Marks all nodes as subscribed, for nodes in memory, which call [`notify`](Self::notify).
+    /// Marks all nodes as subscribed. This is for in-memory nodes, which call
+    /// [`notify`](Self::notify) directly.
     #[cfg(feature = "test-util")]
     pub(crate) fn open_all(&self) {
         for subscription in &self.subscriptions {
@@ -123,8 +124,9 @@ impl Notifications {
     /// Returns 16 bytes that are never used again (R3).
     ///
     /// The first half identifies this client to the nodes. The second half has a counter and 40
-    /// random bits. The counter makes consecutive nonces differ. The random bits keep the copies of
-    /// a running virtual machine from continuing with the same nonces.
+    /// random bits. The counter makes consecutive nonces differ. The random bits matter if a
+    /// running virtual machine is cloned: its copies have the same id and counter, but must not
+    /// produce the same nonces.
     pub(crate) fn nonce(&self) -> std::io::Result<[u8; 16]> {
         const RANDOM_BITS: u32 = 40;
         let client = match self.client_id.get() {
@@ -189,8 +191,8 @@ impl Notifications {
                 subscribed.insert(id);
             } else if node.can_notify() {
                 let mut task = lock(&subscription.task);
-                // A stored handle does not prove that the task runs: it may have died with its
-                // runtime.
+                // Check that the task is still running. Its handle stays stored even if the task
+                // has died with its runtime.
                 let is_running = task.as_ref().is_some_and(|task| !task.is_finished());
                 if !is_running && !lock(&self.waiters).is_closed {
                     let keep = keep_subscribed(Arc::downgrade(self), id, node.clone());
@@ -211,12 +213,13 @@ impl Notifications {
         waiters.locks.is_empty() && unused >= MAX_UNUSED
     }
 
-    /// Returns `true` if the task of a subscription should end. If so, the next waiter starts a new
-    /// task.
+    /// Returns `true` if the node's `keep_subscribed` task should end, because no lock has waited
+    /// for `MAX_UNUSED`. In that case, this also clears the task's handle, so that the next waiter
+    /// starts a new task.
     fn end_task(&self, id: NodeId) -> bool {
         let Some(subscription) = self.subscriptions.get(id.index()) else { return true };
-        // Lock `task` before checking for waiters. Otherwise a new waiter could see the task as
-        // running just before it ends.
+        // Lock `task` before checking for waiters. Otherwise, a waiter that arrives after the check
+        // could see the task as still running, and start no new one, just before the task ends.
         let mut task = lock(&subscription.task);
         let is_unused = self.is_unused();
         if is_unused {
@@ -232,8 +235,8 @@ impl Drop for Notifications {
     }
 }
 
-/// A lock that may wait. Notifications for it are received from its first [`wait`](Self::wait)
-/// until this is dropped.
+/// A lock's registration for notifications. The lock receives them from the first call to
+/// [`wait`](Self::wait) until the `Waiter` is dropped.
 pub(crate) struct Waiter {
     notifications: Arc<Notifications>,
     nonce: u64,
@@ -241,8 +244,8 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    /// Starts receiving notifications. Returns the nodes that can send them;
-    /// [`Message::Subscribed`] follows for the other nodes.
+    /// Starts receiving notifications. Returns the nodes that already have a subscription. For each
+    /// other node, the engine gets [`Message::Subscribed`] once its subscription is open.
     pub(crate) fn wait(&mut self, id: LockId) -> NodeSet {
         if !self.is_waiting {
             self.is_waiting = true;
@@ -291,7 +294,7 @@ async fn keep_subscribed(notifications: Weak<Notifications>, id: NodeId, node: A
         let on_message = move |message: &[u8]| {
             receiver.upgrade().inspect(|notifications| _ = notifications.notify(id, message));
         };
-        // Connect for commands first, to subscribe on the same server.
+        // Open the command connection first, so that the subscription goes to the same server.
         if let Ok(connection) = node.connection().await
             && let Ok(listening) = node.subscribe(&connection, &channel, on_message).await
         {
@@ -317,7 +320,8 @@ async fn keep_subscribed(notifications: Weak<Notifications>, id: NodeId, node: A
     }
 }
 
-/// Returns when the subscription is stale, or no lock has waited for a while.
+/// Returns when `end` signals that the subscription is stale, or when no lock has waited for
+/// `MAX_UNUSED`.
 async fn until_useless(notifications: &Weak<Notifications>, end: &Notify) {
     while clock::timeout(CHECK_INTERVAL, end.notified()).await.is_err() {
         if notifications.upgrade().is_none_or(|notifications| notifications.is_unused()) {
@@ -364,7 +368,8 @@ fn random() -> std::io::Result<u64> {
     crate::environment::with(|it| it.random())
 }
 
-/// Parses a message, which is a nonce in hexadecimal digits, into its halves.
+/// Parses a notification, which is a nonce in hex. Returns the nonce's halves: the client id, and
+/// the part that identifies the lock.
 pub(crate) fn parse(message: &[u8]) -> Option<(u64, u64)> {
     let is_nonce = message.len() == 32 && message.iter().all(u8::is_ascii_hexdigit);
     let digits = std::str::from_utf8(message).ok().filter(|_| is_nonce)?;

@@ -22,8 +22,8 @@ mod on {
     /// `silent`.
     const OUTCOMES: usize = 5;
 
-    /// The handles of one client. Where a metric has a label, its handles are in the order of the
-    /// label's values.
+    /// The metric handles of one client. A metric with a label has one handle for each value of the
+    /// label, in the order of those values.
     pub(crate) struct ClientMetrics {
         nodes: Vec<Arc<NodeMetrics>>,
         acquires: Vec<Counter>,
@@ -55,7 +55,8 @@ mod on {
             })
         }
 
-        /// Counts a job's done marker as the release of its lock.
+        /// Records the result of storing a job's done marker. The marker takes the place of the
+        /// lock's release, so it counts as a release, or as a loss.
         pub(crate) fn marked(&self, end: MarkEnd) {
             match end {
                 MarkEnd::Stored => count(&self.releases, 0),
@@ -65,8 +66,8 @@ mod on {
         }
     }
 
-    /// Returns each combination of the metric's labels, in the order of their values. `node` is the
-    /// value of the label that has no fixed values.
+    /// Returns each combination of the metric's label values, in order. The `node` label has no
+    /// fixed list of values, so it takes the argument `node` as its only value.
     fn series(metric: &Metric, node: &str) -> impl Iterator<Item = Labels> {
         let mut all = vec![Vec::new()];
         for label in metric.labels {
@@ -110,7 +111,8 @@ mod on {
         acquiring_since: Option<Instant>,
         held_since: Option<Instant>,
         was_held: bool,
-        /// The application does not see the lock, so only its commands are recorded.
+        /// Set for a lock that the application does not see, such as a permit that a semaphore only
+        /// tries. Only the commands of such a lock are recorded.
         is_internal: bool,
         is_at_risk: bool,
         /// For each node, the number of in-flight commands of each kind.
@@ -147,7 +149,8 @@ mod on {
             this
         }
 
-        /// Records an internal lock as the grant of a call that began at `since`.
+        /// Turns an internal lock into a visible one, and records it as a successful acquire that
+        /// began at `since`.
         pub(crate) fn record_as_grant(&mut self, since: Instant) {
             if std::mem::take(&mut self.is_internal) {
                 self.acquiring_since = Some(since);
@@ -199,7 +202,7 @@ mod on {
             }
         }
 
-        /// Records that the lock is not held any more, if it was.
+        /// Records the end of the hold and its duration. Does nothing if the lock was not held.
         pub(crate) fn ended(&mut self, end: End) {
             if let Some(since) = self.held_since.take() {
                 self.client.held.decrement();
@@ -250,7 +253,8 @@ mod on {
         }
     }
 
-    /// Returns the index of a cause among the outcomes of an acquire. 0 is a grant.
+    /// Returns the index of `cause` among the label values for an acquire's outcome. Index 0 stands
+    /// for a granted lock.
     const fn cause_of(cause: &Cause) -> usize {
         match cause {
             Cause::Contended { .. } => 1,
@@ -264,7 +268,8 @@ mod on {
 
     const fn command_of(op: &Op) -> usize {
         match op {
-            // Count a repair as `extend`: it belongs to a renewal, and is not an acquire attempt.
+            // Count a repair as `extend`. A repair uses the acquire command to restore a held
+            // lock's missing key, so it belongs to a renewal, and is not an attempt.
             Op::Acquire { .. } if op.is_repair() => 2,
             Op::Acquire { .. } => 0,
             Op::Seal { .. } => 1,
@@ -312,7 +317,7 @@ mod on {
             self.set_state(DOWN);
         }
 
-        /// Records that the connection broke, or that the node is another server now.
+        /// Records that the connection broke, or that the node has moved to another server.
         pub(crate) fn disconnected(&self) {
             self.set_state(DOWN);
         }
@@ -406,6 +411,7 @@ pub(crate) enum End {
     Released,
     Lost,
     HandedOver,
-    /// The hold continues with different options. It has no label, and is not recorded.
+    /// The lock stays held, but with different options. The `end` label has no value for this case,
+    /// so no hold duration is recorded.
     Continued,
 }

@@ -9,7 +9,8 @@ use crate::engine::command;
 use crate::inspect::query;
 use crate::node::{Connection, Node, NodeError, resp, run_script};
 
-/// Tells the nodes that they are new. Returns the names of the nodes that had not been used before.
+/// Declares the nodes as new, so that the restart guard does not quarantine them. Returns the names
+/// of the nodes that had not been used before.
 pub(crate) async fn declare_fresh(nodes: Arc<[Arc<Node>]>, key_prefix: Arc<[u8]>) -> Vec<Arc<str>> {
     let query = |node| query(node, |connection| declare_node_fresh(node, connection, &key_prefix));
     let results = join_all(nodes.iter().map(query)).await;

@@ -7,13 +7,15 @@ use redlatch_types::Resources;
 use crate::client::{Inner, Redlatch};
 use crate::ending::Work;
 
-/// How long `shutdown` waits for a call to notice its loss and drop its suspended work.
+/// After `shutdown` has told the holders that their locks are lost, it waits this long for calls
+/// such as `using` to notice, and to drop their suspended work.
 ///
 /// After this time, the client assumes that the call's future is no longer polled, and releases the
-/// lock itself. A wrong guess is harmless, because the work cannot resume in either case.
+/// lock itself. This is safe even if the future is polled later: work that has lost its lock never
+/// resumes.
 const POLL_GRACE: Duration = Duration::from_millis(100);
-/// The minimum time that `shutdown` waits for the releases that it starts itself, even if `within`
-/// is zero.
+/// `shutdown` releases the locks of holders that have not finished in time. It waits at least this
+/// long for those releases, even if `within` is zero.
 const MIN_RELEASE_TIME: Duration = Duration::from_millis(250);
 
 impl Redlatch {
@@ -74,8 +76,9 @@ impl Redlatch {
         closing.begin();
         let mut unfinished = engine.cancel_acquires();
 
-        // Run the rest in a task, which outlives this future. If work under a lock has called
-        // `shutdown`, this future is dropped with that work when it loses its lock.
+        // Run the remaining steps in a task, because this future may be dropped halfway. That
+        // happens if the work under a lock calls `shutdown`: the shutdown takes the lock away,
+        // which drops the work and this future with it.
         let inner = self.inner.clone();
         let rest = engine.spawn(async move { end_locks(&inner, within).await });
         unfinished.extend(rest.await.unwrap_or_default());

@@ -39,9 +39,9 @@ macro_rules! stream {
                 let mut read = 0;
                 let result = self.try_io(tokio::io::Interest::READABLE, || {
                     read = rustix::io::read(self, &mut *buffer)?;
-                    // Report `WouldBlock` to `try_io` after a short read, which has emptied the
-                    // socket. `try_io` of tokio 1.54 clears the readiness only on `WouldBlock`
-                    // (`runtime/io/registration.rs`), so each reply would otherwise cost a second,
+                    // After a short read, the socket is empty, so report `WouldBlock` to `try_io`.
+                    // In tokio 1.54, `try_io` clears the readiness flag only on `WouldBlock`
+                    // (`runtime/io/registration.rs`). With `Ok`, each reply would cost a second,
                     // empty read. tokio's own `poll_read` saves that system call in the same way
                     // (`io/poll_evented.rs`).
                     let is_all = 0 < read && read < buffer.len();

@@ -1,5 +1,5 @@
-//! A span for each lock and events for `tracing`, with the feature of that name. They name
-//! resources and nodes, but never tokens or credentials.
+//! Emits a span for each lock, and events, if the `tracing` feature is enabled. They name resources
+//! and nodes, but never tokens or credentials.
 #![cfg_attr(not(feature = "tracing"), expect(unused_variables, reason = "nothing is logged"))]
 
 use std::fmt::Display;

@@ -1,7 +1,7 @@
 //! The calls that are queued in the client for backpressure. [`redlatch_core::load`] has the rules.
 //!
-//! Each entry belongs to a future or a guard of the application, which bounds the number of
-//! entries.
+//! The queues need no size limit: each entry belongs to a future or a guard that the application
+//! holds.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,12 +13,15 @@ use crate::node::LockId;
 
 /// The maximum number of extensions and releases in flight.
 ///
-/// This is more than the largest window of acquires. Otherwise, the releases of one full window
+/// This is more than the maximum number of acquires in flight (the largest window). No acquire
+/// starts while this limit is reached, so with a lower limit, releasing one full window of locks
 /// would hold up the next acquires. With a much higher limit, commands would time out on a slow
 /// link.
 const MAX_HOLDERS: usize = 600;
-/// The maximum number of local waiters for one lock that contact the nodes. The other waiters join
-/// the nodes' queues as earlier ones leave, early enough to keep their queue positions.
+/// When many calls of one client wait for the same lock, only this many contact the nodes.
+///
+/// The others wait in the client, and move up as earlier waiters leave. They still join the nodes'
+/// queues early enough to keep their queue positions.
 const MAX_ACTIVE_WAITERS: usize = 16;
 
 /// The calls that wait until the nodes, or one shard of a cluster, have capacity.
@@ -32,7 +35,8 @@ pub(super) struct Backlog {
     pub(super) busy_holders: usize,
 }
 
-/// The local waiters for each lock, in order of arrival.
+/// The acquires of this client that wait for the same lock, in order of arrival. Each entry is the
+/// queue's key, which is a hash of the resources, and the waiter's id.
 #[derive(Default)]
 pub(super) struct LocalQueues(BTreeSet<(u64, LockId)>);
 
@@ -56,7 +60,8 @@ impl Backlog {
         self.window.pop(clock::now()).map(|(lock, slot)| (lock, Some(slot)))
     }
 
-    /// Returns `true` while extensions and releases alone use up the nodes' capacity.
+    /// Returns `true` while `MAX_HOLDERS` extensions and releases are in flight. The backlog then
+    /// admits no more calls.
     pub(super) const fn is_full(&self) -> bool {
         self.busy_holders >= MAX_HOLDERS
     }

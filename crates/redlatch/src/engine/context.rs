@@ -20,7 +20,7 @@ pub(crate) struct LockContext {
     /// The resources, with the client's key prefix.
     pub(crate) resources: Resources,
     pub(crate) dialect: ClientDialect,
-    /// Identifies the application to the restart guard.
+    /// The client's key prefix. Each prefix has its own restart guard on the nodes.
     pub(crate) key_prefix: Arc<[u8]>,
     pub(crate) clock: Arc<Mutex<NodeClock>>,
     pub(crate) settings: Arc<ListRegistry>,
@@ -70,8 +70,8 @@ impl LockContext {
     }
 }
 
-/// The dialect that a client is configured with. For the plain dialect, the way to compare tokens
-/// is chosen for each server.
+/// The dialect that a client is configured with. `Plain` has no parameters here, because the
+/// command that compares tokens is chosen separately for each server.
 #[derive(Clone, Copy)]
 pub(crate) enum ClientDialect {
     Scripts(Dialect),
@@ -79,8 +79,8 @@ pub(crate) enum ClientDialect {
 }
 
 impl ClientDialect {
-    /// Returns `true` if the client uses scripts on a server whose way of comparing tokens is
-    /// `compare`.
+    /// Returns `true` if the client sends scripts to a server that compares tokens by `compare`.
+    /// Even the plain dialect does so if `compare` is `Compare::Script`.
     pub(crate) const fn has_scripts(self, compare: Compare) -> bool {
         matches!((self, compare), (Self::Scripts(_), _) | (_, Compare::Script))
     }

@@ -8,7 +8,8 @@ use super::request::Requests;
 use crate::node::Node;
 
 pub(super) struct ReplyDeadlines {
-    /// For each node with pending requests, the deadline of the first request.
+    /// For each node, when the lock expects a reply. The first command to the node sets the
+    /// deadline. Any result from the node, or the timeout, resets it to `None`.
     due: Vec<Option<Instant>>,
 }
 
@@ -41,8 +42,8 @@ impl ReplyDeadlines {
         requests: &Requests,
     ) {
         for (index, (node, due)) in nodes.iter().zip(&mut self.due).enumerate() {
-            // Ignore timeouts on a connection that has been replaced. Each of them would needlessly
-            // probe the new connection, which works.
+            // Ignore the timeout if the commands were sent on a connection that has since been
+            // replaced. `note_timeout` would probe the new connection, although that one works.
             if due.take_if(|at| now >= *at).is_some()
                 && !requests.are_all_on_replaced_connections(index)
             {

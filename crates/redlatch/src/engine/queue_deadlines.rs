@@ -1,13 +1,13 @@
-//! Decides how long an acquire stays in the backlog if no slot becomes free.
+//! Decides how long an acquire stays in the backlog if no slot in the window becomes free.
 
 use redlatch_core::{Config, Instant};
 use redlatch_types::Options;
 
 /// The deadlines of an acquire in the backlog. They apply to its first attempt, and to each retry.
 pub(super) struct QueueDeadlines {
-    /// The latest start that leaves enough time for one attempt.
+    /// The latest time at which the call can start, and still finish one attempt within its wait.
     start_by: Instant,
-    /// From this instant on, an outage fails the call.
+    /// If the call is still queued at this time, and there is an outage, the call fails.
     fail_at: Instant,
     /// When to recompute the [next step](Self::next_step).
     pub(super) check_at: Instant,

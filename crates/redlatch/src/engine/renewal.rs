@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use redlatch_core::{Config, Instant, Lease};
 
-/// The number of active locks at which the engine starts to spread renewals over time. Otherwise,
+/// The engine spreads renewals over time once it has this many active locks. Without spreading,
 /// locks that were acquired together would always be renewed together.
 pub(crate) const MIN_LOCKS_TO_SPREAD: usize = 16;
-/// Renewals happen at this many instants per renewal interval. Renewals at the same instant share
-/// one write per node.
+/// The renewal interval is divided into this many time slots. Locks in the same slot are renewed
+/// together, and share one write per node.
 const SLOTS: u64 = 64;
 
-/// Returns when to renew a lease for the first time: at a random slot before the core would renew
-/// it. From then on, the lease keeps its slot.
+/// Returns when to renew a lease for the first time: in a random time slot, before the session
+/// would renew it. Later renewals follow at the normal interval, so the lease keeps its slot.
+///
+/// Returns `None` if the lock is not renewed, or if the slot would not be earlier.
 pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Option<Instant> {
     config.renewal()?;
 
@@ -20,10 +22,11 @@ pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Opt
     let interval = u64::try_from(config.validity().as_nanos() / 3).ok()?;
     let slot = (interval / SLOTS).max(1);
 
-    // Take the random number from the nonce's last byte. The first half of the nonce is the
-    // client's id, which all its locks share.
+    // Use the nonce's last byte as the random number. The first half of the nonce would not do: it
+    // is the client's id, which is the same for all its locks.
     let [.., random] = lease.token.nonce();
-    // Leave out the last slot, because rounding up adds up to one slot.
+    // Never pick the last slot. The time is rounded up to a slot boundary below, which adds up to
+    // one more slot.
     let number = u64::from(random) % (SLOTS - 1);
 
     let at = now.as_nanos().checked_add(number * slot)?.checked_next_multiple_of(slot)?;

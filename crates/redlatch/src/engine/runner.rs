@@ -42,8 +42,8 @@ use crate::{clock, sync};
 /// late by that whole time. With this check, a loss is reported at most this long after the machine
 /// resumes. (`is_valid` is correct immediately.)
 const CLOCK_CHECK: Duration = Duration::from_millis(250);
-/// After a pass under load, the event loop wakes up within this time, so that callers need not wake
-/// it.
+/// Under load, the event loop sleeps for at most this long after a pass. Callers can then leave
+/// their changes to the loop without having to wake it.
 const BUSY_CHECK: Duration = Duration::from_millis(1);
 
 /// Whether a caller waits for a result after its change. Only a caller that waits can run a
@@ -55,8 +55,8 @@ pub(super) enum CallerKind {
     /// The caller waits for its result next, in `Engine::wait_for`, where it can run a deferred
     /// pass.
     ///
-    /// One exception: a caller that adopts a lease has this kind too, but returns without waiting.
-    /// The next caller or the event loop then runs its deferred pass.
+    /// One exception: a caller that adopts a lease is `Awaiting` too, but returns without waiting.
+    /// If it has deferred a pass, the next caller or the event loop runs that pass.
     Awaiting,
     /// The caller has resumed after the yield of a deferred pass, and changes nothing.
     Yielded,
@@ -66,13 +66,13 @@ impl CallerKind {
     /// Returns the number of pending changes at which this caller runs the pass immediately.
     const fn write_threshold(self) -> usize {
         match self {
-            // Write at half a batch, so that the nodes work on one half while the client prepares
-            // the other. Writing at a quarter of a batch would be 10% faster with a node 1 ms away,
-            // and as much slower on loopback.
+            // Write as soon as half a batch is pending, so that the nodes work on one half while
+            // the client prepares the other. A threshold of a quarter batch would be 10% faster
+            // with a node 1 ms away, but 10% slower on loopback.
             Self::Returning | Self::Awaiting => batch::MAX_LEN / 2,
-            // During the yield, all tasks that were ready have added their changes. Write them if
-            // they are enough for a batch. Otherwise, as when each caller has its own thread, leave
-            // them to the event loop, which collects more.
+            // During the yield, all tasks that were ready have added their changes. Write now if
+            // there are enough changes for a batch. If there are fewer, as when each caller has its
+            // own thread, leave them to the event loop, which collects more.
             Self::Yielded => batch::MIN_LEN,
         }
     }
@@ -99,7 +99,7 @@ pub(crate) struct Runner {
     state: Mutex<State>,
     /// Wakes the event loop.
     wake: Notify,
-    /// Signals that no lock is active any more.
+    /// Wakes `drain` when no lock is active any more.
     idle: Notify,
     /// Whether the `Engine` still exists.
     has_owner: AtomicBool,
@@ -108,15 +108,17 @@ pub(crate) struct Runner {
     pub(super) results: ResultQueue,
 }
 
-/// The scheduler and the event loop's state. They share a mutex, so that the loop cannot fall
-/// asleep after a caller has seen it awake, which would leave the caller's change unprocessed.
+/// The scheduler and the event loop's state, behind one mutex.
+///
+/// A caller that sees the loop awake leaves its change to the loop. With separate mutexes, the loop
+/// could fall asleep at that moment, and the change would stay unprocessed.
 struct State {
     scheduler: Scheduler,
     loop_state: LoopState,
 }
 
 impl State {
-    /// Applies the table at the top of this file.
+    /// Decides who runs the next scheduler pass, by the table at the top of this file.
     fn next_pass(&self, caller: CallerKind) -> Pass {
         let changes = self.scheduler.changes();
         match self.loop_state {
@@ -133,8 +135,8 @@ impl State {
         }
     }
 
-    /// Returns `true` if the pass that a caller has just run has set a timer that is due before the
-    /// event loop wakes up.
+    /// Returns `true` if the event loop is asleep, and would wake up too late for the next timer.
+    /// This happens when a caller runs a pass that sets an earlier timer.
     fn would_oversleep(&self) -> bool {
         let LoopState::Asleep { until, .. } = self.loop_state else { return false };
         self.scheduler.next_timer().is_some_and(|at| at < until.unwrap_or(Instant::MAX))
@@ -198,8 +200,8 @@ impl Runner {
         self.change_as(CallerKind::Returning, change)
     }
 
-    /// Changes the locks, and runs the next pass or schedules it. Returns `None` if the runtime has
-    /// ended, or the process was forked.
+    /// Applies `change` to the scheduler, and then runs the next pass or schedules it. Returns
+    /// `None` if the runtime has ended, or the process was forked.
     pub(super) fn change_as<T>(
         &self,
         caller: CallerKind,
@@ -224,7 +226,8 @@ impl Runner {
             pass = Pass::WakeLoop;
         }
 
-        // A pass for several changes may have results for other callers.
+        // If this pass covers other callers' changes too, it may wake those callers from this
+        // thread. `flush_lifo_slot` below then keeps them from stalling behind this caller.
         let serves_others = pass == Pass::Now && state.scheduler.changes() > 1;
         let needs_loop = match pass {
             Pass::Now => {
@@ -286,7 +289,8 @@ impl Runner {
         let until_idle = async {
             loop {
                 let mut idle = std::pin::pin!(self.idle.notified());
-                // Registers before the check, so that no signal is missed in between.
+                // Register for the signal before the check, so that a signal in between is not
+                // missed.
                 idle.as_mut().enable();
                 if self.is_idle() {
                     return;
@@ -341,11 +345,13 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
     let mut busy_until = Instant::ZERO;
 
     loop {
-        // Yield before handling more messages, or replies can stay unread for seconds. A full
-        // socket refuses each command with a message, so this loop can keep itself busy for as long
-        // as calls retry. Only the socket's task can drain the socket, and tokio 1.54 polls for I/O
-        // events only when no task is ready, or after 61 polls. See `event_interval` in
-        // `tokio::runtime::Builder`.
+        // Yield before handling more messages, so that the sockets' tasks get to run. Without the
+        // yield, replies can stay unread for seconds:
+        //
+        // A full socket refuses each command by sending a message to this loop. Calls then retry,
+        // so the loop always has another message. Only the socket's task can drain the socket, and
+        // it needs an I/O event. But tokio 1.54 polls for I/O events only when no task is ready, or
+        // after 61 polls. See `event_interval` in `tokio::runtime::Builder`.
         if !messages.is_empty() {
             tokio::task::yield_now().await;
         }
@@ -358,7 +364,8 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
         };
         let has_message = message.is_some();
 
-        // The mutex stays locked until the loop is asleep, so that it misses no change.
+        // Keep the mutex locked until `loop_state` is set to `Asleep`, so that the loop cannot miss
+        // a caller's change.
         let mut state = sync::lock(&runner.state);
         if let Some(message) = message {
             state.scheduler.handle(message);
@@ -392,8 +399,8 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
         let wakes_soon = now < busy_until;
         let check = if wakes_soon { busy_until } else { now.saturating_add(CLOCK_CHECK) };
         let next = state.scheduler.next_timer().map_or(check, |at| check.min(at));
-        // Keep the alarm set if the client was just in use, even if it has no locks now. That is
-        // cheaper than waking the loop for the timer of the next lock.
+        // Set an alarm even without locks, if the client was just in use. Another lock is likely to
+        // follow, and a needless alarm is cheaper than waking the loop to set that lock's timer.
         until = (has_message || wakes_soon || !state.scheduler.is_empty()).then_some(next);
         state.loop_state = LoopState::Asleep { until, wakes_soon };
 

@@ -14,7 +14,8 @@ use crate::sync::lock;
 
 static ORIGINS: Mutex<Vec<Origin>> = Mutex::new(Vec::new());
 
-/// The readings of all clocks at the instant when clients began to follow a runtime's clock.
+/// The time on tokio's clock, the monotonic clock and the wall clock when `follow` was called for a
+/// runtime. Later readings add the time that has elapsed on tokio's clock.
 #[derive(Clone, Copy)]
 struct Origin {
     runtime: Id,
@@ -35,7 +36,8 @@ impl Environment for TokioClock {
     }
 }
 
-/// Follows the clock of the current `runtime`, until the runtime shuts down.
+/// Makes the clients on `runtime`, which must be the current runtime, read its clock until it shuts
+/// down.
 pub(crate) fn follow(runtime: &Handle) {
     if is_active() {
         return;

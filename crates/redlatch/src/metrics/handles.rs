@@ -10,8 +10,8 @@ use super::{Kind, Metric};
 /// The names and values of the labels of one series.
 pub(crate) type Labels = Vec<(&'static str, String)>;
 
-/// Defines the handles. Each line in `$(…)*` is compiled once for each version, given as the
-/// feature and the name of the dependency.
+/// Defines the handle types. Each argument names one version of the `metrics` crate, as
+/// `"feature" => dependency`. The code in `$(…)*` is repeated for each version.
 macro_rules! handles {
     ($($feature:literal => $version:ident),*) => {
         pub(super) fn describe(&Metric { name, kind, help, .. }: &Metric) {

@@ -94,8 +94,11 @@ impl Redlatch {
         }
     }
 
-    /// Waits until this client is elected. A client that `has_led` pauses first. `outage` receives
-    /// the error of each attempt, or `None` if another client has the lock.
+    /// Waits until this client is elected.
+    ///
+    /// If `has_led` is set, the client was the leader before, and pauses before its first attempt.
+    /// `outage` receives the error of each failed attempt, or `None` if another client has the
+    /// lock.
     #[doc(hidden)]
     pub async fn elect(
         &self,

@@ -34,7 +34,8 @@ impl Redlatch {
         keep: Duration,
     ) -> Result<Option<Diagnostic>, Error> {
         let resources = guard.resources().clone();
-        // The lease leaves the engine, but `shutdown` still has to wait for the done marker.
+        // `take_lease` removes the lock from the engine. Count the lease as active anyway, so that
+        // `shutdown` waits until the done marker is stored.
         let detached = self.inner.engine.detach_lease();
         let lease = match guard.take_lease(End::Released) {
             Ok(lease) => lease,
@@ -57,7 +58,8 @@ impl Redlatch {
             let end = mark.run(true).await;
             metrics.marked(end);
 
-            // Wait a little for slower nodes, in case the process exits next.
+            // The result is decided, but slower nodes may still be storing the marker. Wait briefly
+            // for them, because the process may exit when this call returns.
             let _late = clock::timeout(once::PAUSE, mark.collect(true)).await;
             drop(detached);
 
@@ -117,8 +119,11 @@ impl Mark {
         }
     }
 
-    /// Collects replies, and writes the marker to nodes that have no key, until no command is
-    /// pending. Unless `wants_all` is set, also stops when the result is decided.
+    /// Collects replies until no command is pending. Unless `wants_all` is set, returns as soon as
+    /// the result is decided.
+    ///
+    /// A node that has no key for the lock rejects the marker. Once `Marking` allows it, this
+    /// writes the marker to such nodes with `fill`.
     async fn collect(&mut self, wants_all: bool) {
         loop {
             let fills = self.marking.take_fills(self.elapsed(), self.pending.is_empty());
@@ -180,8 +185,8 @@ async fn fill(
     Ok(reply != redis::Value::Nil)
 }
 
-/// Stores the done marker on one node. Returns `false` if the node has neither the token nor its
-/// marker.
+/// Replaces the lock's token with the done marker on one node. Returns `false` if the key holds
+/// neither the token nor the marker.
 async fn store(
     node: &Arc<Node>,
     key: &LockContext,
@@ -213,8 +218,8 @@ async fn store(
     let is_stored =
         query(node, |connection| revoke::replace_key(node, connection, key, done)).await?;
     if is_stored {
-        // Set the ttl explicitly: the lock's key may have more time left than `keep`, and the
-        // extension above never shortens a ttl.
+        // Set the marker's ttl explicitly. The marker has inherited the ttl of the lock's key,
+        // which may be longer than `keep`, and `EXTEND` above never shortens a ttl.
         let expire = &redis::cmd("PEXPIRE").arg(name).arg(ttl_ms).clone();
         drop(query(node, |it| async move { Ok(node.send(&it, expire.clone()).await?) }).await);
     }

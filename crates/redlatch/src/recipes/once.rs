@@ -198,8 +198,8 @@ impl Redlatch {
         }
     }
 
-    /// Extends `claim`, the lock with which this client has won a run, to the ttl in `options`. If
-    /// that fails, the claim is released.
+    /// Extends `claim` to the full ttl in `options`. The claim is the short-lived lock with which
+    /// this client has won a run. If the extension fails, the claim is released.
     async fn prolong(
         &self,
         claim: Guard,
@@ -229,8 +229,8 @@ impl Redlatch {
         }
     }
 
-    /// Inspects a lock on these nodes, until a reply `is_enough` or all nodes have replied or timed
-    /// out.
+    /// Reads the lock's key on `nodes`, and passes each reply to `is_enough`. Stops when
+    /// `is_enough` returns `true`, or all nodes have replied or timed out.
     async fn read_state(
         &self,
         name: &Resources,

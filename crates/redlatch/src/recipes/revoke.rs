@@ -83,7 +83,8 @@ impl Redlatch {
         self.revoke_keys(resources.into(), true, now).await
     }
 
-    /// Replaces the token on all nodes that have one, and keeps its time to live.
+    /// Replaces the holder's token with a revocation token on each node that has the key. The key
+    /// keeps its ttl. If `now` is set, also releases the lock afterwards.
     async fn revoke_keys(
         &self,
         resources: Resources,
@@ -128,7 +129,8 @@ impl Redlatch {
             let valid_until = clock::system_time() + RELEASE_TTL;
             let parts = LeaseParts { resources, token, fence: None, ttl: RELEASE_TTL, valid_until };
 
-            // Ignore a loss: only a minority of the nodes may have had the lock.
+            // Ignore `Error::Lost`. The revoked key may have existed on only a minority of the
+            // nodes, and the release reports that as a loss.
             if let Err(error) = self.release(&parts).await
                 && error.loss().is_none()
             {
@@ -148,8 +150,10 @@ async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Vec<Sigh
     Ok(sightings)
 }
 
-/// Revokes a holder's token on the nodes that had no key, in case the holder has rewritten its key
-/// there since: see [`Replacement::of_writer`].
+/// Revokes the holder's token on the nodes that had no key when they were first read.
+///
+/// A holder repairs its lock by rewriting missing keys, and may have done so since that read. See
+/// [`Replacement::of_writer`].
 async fn revoke_repairs(
     nodes: &[Arc<Node>],
     keys: &[Arc<LockContext>],
@@ -168,7 +172,8 @@ async fn revoke_repairs(
     }
 }
 
-/// Replaces the values of the keys that the `replacement` applies to.
+/// Applies `replacement` to these keys on one node. Returns `Accepted` if a key was replaced, or
+/// `FREE` if no key matched.
 async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], replacement: Replacement) -> Vote {
     let mut vote = FREE;
     for key in keys {

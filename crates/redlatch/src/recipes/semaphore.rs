@@ -31,7 +31,7 @@ use crate::{clock, inspect};
 pub struct Semaphore {
     redlatch: Redlatch,
     permits: Permits,
-    /// Limits how many waiting calls query the nodes.
+    /// A local queue that limits how many `acquire` calls query the nodes at the same time.
     line: Arc<Line>,
 }
 
@@ -90,8 +90,8 @@ impl Semaphore {
         let seed = u128::from_be_bytes(redlatch.nonce()?) as u32;
         self.compare_permits();
 
-        // Wait in the client's local queue for a turn to query the nodes. A call that times out
-        // there still looks for a free permit once.
+        // Wait in `line` until this call may query the nodes. If the wait times out, go on anyway,
+        // so that the call looks for a free permit at least once.
         let mut _place = line.clone().try_acquire_owned().ok();
         if _place.is_none() && !wait.is_zero() {
             let entry = line.clone().acquire_owned();
@@ -161,7 +161,8 @@ impl Semaphore {
         guard.conclude_and_release(ended).await
     }
 
-    /// Compares the number of permits with other clients' numbers, once and in the background.
+    /// Checks in the background whether another client uses a different number of permits, and
+    /// reports a diagnostic if so. Only the first call does the check.
     fn compare_permits(&self) {
         let inner = &self.redlatch.inner;
         let dialect = inner.dialect.with(Compare::Script);
