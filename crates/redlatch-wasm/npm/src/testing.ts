@@ -35,8 +35,8 @@ export class FakeRedlatch extends Redlatch {
 
     /** Simulates another client holding the lock. Your code gets a `ContendedError` immediately. */
     contend(resource: string): void {
-        // Give the lock of a job's run an expiry. Without one, `once` would take the key for
-        // application data.
+        // If the resource is the lock of a `once` job, give its key an expiry. `once` would take a
+        // key without one for application data.
         const ttl = resource.includes(RUN_SEPARATOR) ? JOB_TTL : Infinity;
         this.#node.keys.set(this.#prefix + resource, STRANGER, ttl);
     }
@@ -114,7 +114,10 @@ export class FakeRedlatch extends Redlatch {
         return this.#remember(args[1], super.adoptHold(...args));
     }
 
-    /** Returns `true` if only the test could end a wait for this lock. */
+    /**
+     * Returns `true` if waiting for this lock is pointless, because only the test can make it
+     * available: it has called `fail` or `contend`.
+     */
     readonly #isHopeless = (name: string): boolean =>
         this.#node.isDown || this.#node.keys.get(this.#prefix + name) === STRANGER;
 

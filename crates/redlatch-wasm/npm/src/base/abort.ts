@@ -21,7 +21,8 @@ export function onAbort(signal: Signal | undefined, callback: () => void): () =>
     if (signal === undefined) return ignore;
 
     const { callbacks, stop } = waiting.get(signal) ?? listenTo(signal);
-    // Wrap the callback, because the same one may be registered twice.
+    // Wrap the callback, so that each registration gets its own entry in the set, even if the same
+    // function is registered twice.
     const wrapped = (): void => callback();
     callbacks.add(wrapped);
 

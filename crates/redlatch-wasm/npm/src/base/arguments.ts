@@ -33,8 +33,8 @@ export function namesOf(resources: string | Iterable<string>): readonly string[]
     if (names.length === 0) throw new InvalidRequestError("name at least one resource");
 
     for (const name of names) {
-        // Reject lone surrogates: two names that differ only in them would be encoded as the same
-        // key.
+        // Reject lone surrogates. UTF-8 encoding replaces them all by the same character, so two
+        // different names could become the same key.
         if (typeof name !== "string" || /\p{Surrogate}/u.test(name)) {
             throw new InvalidRequestError(
                 `the name of a resource must be a well-formed string, and is ${formatValue(name)}`,

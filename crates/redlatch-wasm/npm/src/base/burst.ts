@@ -1,13 +1,14 @@
 // Detects commands that are sent together, so that they can share a write or a batch.
 //
-// A burst lasts from its first call until the microtasks that were pending then have run.
+// Such a group of calls is a *burst*. The first call starts the burst, and queues a microtask that
+// ends it.
 
 /** Incremented when a burst starts and when it ends, so it is odd during a burst. */
 let epoch = 0;
 
 /** Counts the calls in the current burst. All instances share the microtask that ends a burst. */
 export class Burst {
-    /** The epoch of the burst that `#calls` counts. */
+    /** The value of `epoch` at the latest call. If `epoch` has changed since, `#calls` is stale. */
     #countedEpoch = 0;
     #calls = 0;
 

@@ -30,7 +30,10 @@ export function warn(text: string): void {
 const MAX_WARNINGS = 100;
 const warnings = new Set<string>();
 
-/** Emits a deduplicated warning, for problems that may recur on every request. @internal */
+/**
+ * Emits a warning, unless the same text was emitted recently. Use it for problems that may recur on
+ * every request. @internal
+ */
 export function warnOnce(text: string): void {
     if (warnings.has(text)) return;
 

@@ -20,7 +20,7 @@ export function sendError(error: unknown, mayHaveRun: boolean): SendError {
     return Object.defineProperty(new NodeError(message, code), "mayHaveRun", { value: mayHaveRun });
 }
 
-/** Returns a copy of `error`, marked as a disconnection before the reply. */
+/** Returns a copy of `error`, marked to show that the connection broke before the reply arrived. */
 export function disconnection(error: unknown): SendError {
     return Object.defineProperty(sendError(error, true), "isDisconnection", { value: true });
 }
@@ -49,8 +49,8 @@ export function nodeError(error: unknown, secrets: readonly string[] = []): Node
     let text = typeof message === "string" && message ? message : String(error);
     if (typeof inner.message === "string" && inner.message) text += ` (${inner.message})`;
 
-    // Keep the code only if it is a short word without a secret: other libraries can put anything
-    // in it.
+    // Keep `code` only if it is a short word that contains no secret: other libraries can put
+    // anything in that property.
     const safeCode = [code, inner.code].find(
         (code): code is string =>
             typeof code === "string" && /^\w{1,64}$/.test(code) && redact(code, secrets) === code,

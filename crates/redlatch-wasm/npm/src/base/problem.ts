@@ -28,7 +28,8 @@ const problems: { readonly [problem: number]: string } = {
 export function throwIfProblem(found: number, reason = "this cannot be locked"): void {
     if (found === Problem.None) return;
 
-    // The code packs the problem with the 1-based index of the offending resource, or 0 for none.
+    // `found` is `index * Problem.Count + problem`. `index` is the 1-based position of the
+    // offending resource, or 0 if the problem is not about one resource.
     const index = Math.floor(found / Problem.Count);
     const text = problems[found % Problem.Count] ?? reason;
     throw new InvalidRequestError(index > 0 ? `the name of resource ${index} ${text}` : text);

@@ -21,7 +21,10 @@ export interface Output {
     receive(json: Uint8Array): void;
 }
 
-/** Calls the module with an output. Returns its result, followed by the lists that it wrote. */
+/**
+ * Runs `call` with an `Output` that collects the lists of strings that the module writes. Returns
+ * the result of `call`, followed by those lists.
+ */
 export function withOutput<T>(call: (output: Output) => T): [T, ...string[][]] {
     const lists: string[][] = [];
     const result = call({ receive: (json) => lists.push(JSON.parse(decode(json))) });

@@ -5,8 +5,9 @@
 // - The *line* is a local queue of the client's calls for the same lock. Only its head contacts the
 //   nodes. Readers, calls that do not wait or have `maxAttempts`, and calls in Workers skip it.
 //
-// Time spent waiting for a slot counts against the call's `wait` only while too few nodes reply.
-// `outage` is that time, in ms.
+// The time that a call waits for a slot normally does not count against its `wait`. It counts only
+// during an outage, that is, while too few nodes reply. In this file, `outage` is the part that
+// counts, in ms.
 import { ignore } from "../base/abort.js";
 import { Lane, OVERLOADED, Setting, WAIT } from "../base/constants.js";
 import { OverloadedError, type Vote, quoted } from "../base/error.js";
@@ -22,8 +23,9 @@ import { noQuorum } from "../quorum/votes.js";
 import type { Admission } from "../quorum/window.js";
 
 /**
- * One in this many times, the next call in a line starts while its predecessor still holds the
- * lock, which gives other clients a chance. See `Ticket.leaveLineAfterGrant`.
+ * Normally the next call in a line starts when its predecessor releases the lock. Once in this many
+ * grants, it starts while the lock is still held, which gives other clients a chance to get the
+ * lock. See `Ticket.leaveLineAfterGrant`.
  */
 const FAIRNESS_INTERVAL = 8;
 
@@ -71,8 +73,8 @@ class Ticket {
     readonly #timeOfAttempts: number;
     #remainingWait: number;
     /**
-     * When the call entered the line, minus the outage time that it had already spent waiting for a
-     * slot.
+     * When the call entered the line. The time is backdated by the call's `outage`, so that
+     * `endWaitInLine` deducts both waits from `#remainingWait`.
      */
     #enteredAt = 0;
     /** Whether the call is the head of its line, and so must let the next call proceed. */
@@ -128,7 +130,10 @@ class Ticket {
         this.#remainingWait -= this.#call.context.clock.performance() - this.#enteredAt;
     }
 
-    /** Takes a slot after the wait in the line, without waiting behind new calls. */
+    /**
+     * Takes a slot again after the wait in the line. It uses the retry lane, so that the call does
+     * not queue behind new calls.
+     */
     retakeSlot(): Admission | Promise<Admission> {
         const { context, names } = this.#call;
         return context.windows
@@ -136,7 +141,10 @@ class Ticket {
             .enter(Lane.Retry, this.#lineKey, this.#remainingWait, undefined, this.#signal);
     }
 
-    /** Passes the remaining wait to the module. Returns `undefined` if the call got no slot. */
+    /**
+     * Stores the remaining wait in the call's settings, and creates its `Attempts`. Returns
+     * `undefined` if the call got no slot.
+     */
     beginAttempts({ slot, outage }: Admission): Attempts | undefined {
         this.#call.settings[Setting.Wait] = Math.max(this.#remainingWait - outage, 0);
         return slot && new Attempts(this.#call, slot, this.#maxOutage() - outage);
@@ -170,7 +178,8 @@ class Ticket {
 }
 
 /**
- * Acquires the lock. If a server may be listed twice, checks for duplicates before and afterwards.
+ * Acquires the lock. If two nodes may be the same server, compares their ids before and after the
+ * acquire, and rejects if they are the same.
  */
 async function acquire(
     call: Call,
@@ -191,8 +200,8 @@ async function acquire(
         call.extras.onAttempt?.(outage);
         await granted;
     } finally {
-        // Check after a failure too: with `plain`, a server that is listed twice rejects one of its
-        // two commands.
+        // Check after a failure too, because a duplicate may be its cause. With `plain`, a server
+        // that is listed twice accepts the first `SET NX`, and rejects the second.
         if (needsServerCheck(context)) {
             await checkServers(context, validate(call)).catch(async (error) => {
                 if (hold.remaining()) await hold.release().catch(ignore);
@@ -211,7 +220,10 @@ function skipsLine({ options, extras }: Call): boolean {
     return !!(options.maxAttempts || options.shared) || extras.since !== undefined;
 }
 
-/** Returns how long a call's attempts take during an outage, if their number is limited. */
+/**
+ * Returns how long a call would take to use up its `maxAttempts` during an outage. Returns
+ * `Infinity` if the options set no such bound.
+ */
 function timeOfAttempts(call: Call): number {
     const { maxAttempts, retryDelay, nodeTimeout } = call.options;
     if (maxAttempts === 1) return 0;

@@ -90,9 +90,9 @@ export class Client {
     }
 
     /**
-     * Fills in a call's unset options from the client's defaults. A recipe also passes the names of
-     * the locks that it may try, so that a subclass can choose options based on them. Any one of
-     * these locks satisfies the recipe. @internal
+     * Fills in a call's unset options from the client's defaults. `_locks` is for subclasses, which
+     * may choose options based on it. A recipe passes the names of the locks that it may try, of
+     * which it needs any one. @internal
      */
     withDefaults<Options extends LockOptions>(
         options: Options,

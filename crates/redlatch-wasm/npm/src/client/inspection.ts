@@ -50,8 +50,8 @@ export async function inspect(context: Context, names: readonly string[]): Promi
     const replies = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
     const nodes = context.nodes.map(({ name }, index) => nodeSightingOf(name, replies[index]));
 
-    // The index of a node whose key agrees with a majority, or a negative code if no key has a
-    // majority.
+    // `node` is the index of a node that has the same token as a majority. If no token has a
+    // majority, it is a negative code: `FREE` or `UNDECIDED`.
     const node = agreement(context, replies);
     const agreed = replies[node];
     if (!agreed) return { state: node === FREE ? "free" : "undecided", nodes };

@@ -11,7 +11,10 @@ import type { Lock } from "../lock/lock.js";
 /** Work that needs a lock. */
 export type Work<T> = (signal: Signal, lock: Lock) => Promise<T> | T;
 
-/** Splits the arguments of a function whose options may be left out. @internal */
+/**
+ * Splits the trailing arguments `[options?, work]` of a function such as `using`. `what` names that
+ * function in the error. @internal
+ */
 export function workOf<T>(what: string, rest: readonly unknown[]): [JobOptions, Work<T>] {
     const work = rest.at(-1);
     if (typeof work !== "function") {
@@ -80,8 +83,8 @@ export async function runWork<T>(
         get() {
             // A process that was paused beyond the lease may get here before any timer fires.
             lock.remaining();
-            // Check `reason` too, because abort listeners run after it is set, but before
-            // `isAborted` is set.
+            // Check `reason` too, so that abort listeners see `aborted` as true. They run inside
+            // `controller.abort`, after `reason` is set but before `isAborted` is.
             return isAborted || workSignal.reason !== undefined;
         },
     });
@@ -101,9 +104,9 @@ export async function runWork<T>(
 }
 
 /**
- * Awaits the last step of a call (its release, or its job's mark), unless `releaseInBackground`
- * leaves the step to `waitUntil`. Resolves to the step's error, if the step fails and was not meant
- * to run in the background. @internal
+ * Awaits the last step of a call: releasing the lock, or marking the job as done. Resolves to the
+ * step's error if it fails. With `releaseInBackground`, the step is passed to `waitUntil` instead.
+ * If there is no `waitUntil`, the step is awaited, but its error is dropped. @internal
  */
 export function awaitLastStep(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
     const done = step.then(ignore, (error: unknown) => error);

@@ -59,12 +59,13 @@ export function withAdvice(error: NodeError, step: Step, access: Access): NodeEr
 
 /** Adds advice to an error reply which suggests that the server is a cluster or a sentinel. */
 export function withKindOfServer(error: NodeError): NodeError {
-    // `MOVED` reveals a cluster. The address does not, because a provider's cluster address looks
-    // like the address of a single server.
+    // Only a `MOVED` reply tells us that the server is a cluster. We cannot tell earlier, because a
+    // provider's cluster address looks like the address of a single server.
     if (error.code === "MOVED") return explained("", error, `; ${CLUSTER}`);
 
-    // Guess from an unknown command: a sentinel of Redis 7.2 does not identify itself in its
-    // errors, but it lacks most commands (`populateCommandStructure` in `server.c`).
+    // If `EVAL` or `SET` is an unknown command, the server may be a sentinel. This is only a guess:
+    // a sentinel of Redis 7.2 lacks most commands (`populateCommandStructure` in `server.c`), but
+    // does not identify itself in its errors.
     const mayBeSentinel = /unknown command\W+(EVAL|SET)/i.test(error.message);
     return mayBeSentinel ? explained("", error, ` (if it is a sentinel, ${USE_SENTINELS})`) : error;
 }
@@ -101,8 +102,9 @@ function ofAuth(
         );
     }
 
-    // Redis 7.2 sends this error if it needs no password (`authCommand` in `acl.c`). A sentinel may
-    // need no password although its primary does.
+    // Redis 7.2 replies "called without any password" to `AUTH` if it needs no password
+    // (`authCommand` in `acl.c`). That suggests a sentinel, which may need no password although its
+    // primary does.
     const mayBeSentinel = !hasSentinels && message.includes("called without any");
     if (mayBeSentinel && !isInWorker) return `if it is a sentinel, ${USE_SENTINELS}`;
 
@@ -110,7 +112,8 @@ function ofAuth(
     if (code === "WRONGPASS" && !credentials) {
         advice.push("in an address, percent-encode the special characters of a password");
     }
-    // Redis 5.0 has no users, and replies "wrong number of arguments" (the arity of `auth` in
+    // Advise leaving out the user if the server may not know it. Redis 5.0 has no users, and
+    // replies "wrong number of arguments" to an `AUTH` with a user (the arity of `auth` in
     // `server.c`).
     const mayLackUser =
         (code === "WRONGPASS" && username !== "default") || /wrong number/.test(message);

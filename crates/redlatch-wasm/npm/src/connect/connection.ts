@@ -55,7 +55,10 @@ export class Connection {
     onReply: (reply: Reply | NodeError) => void = refuse;
     readonly #place: Place;
     readonly #tlsOptions: object | undefined;
-    /** The raw socket, kept because a TLS stream cannot be reset. */
+    /**
+     * The socket below any TLS layer. `reset` needs it, because a TLS stream cannot send a TCP
+     * reset.
+     */
     readonly #socket: Socket;
     #stream: Socket;
     readonly #parser = new Parser([]);
@@ -97,8 +100,9 @@ export class Connection {
     }
 
     /**
-     * Returns `true` if the write buffer has not drained since the last call. This matters because
-     * buffered bytes keep the process alive.
+     * Returns `true` if the write buffer is not empty, and has the same size as at the last call.
+     * `Link` resets such a connection if it is unresponsive, because buffered bytes keep the
+     * process alive.
      */
     isClogged(): boolean {
         const before = this.#waitingBytes;
@@ -160,7 +164,7 @@ export class Connection {
         else this.#unsent += encodeCommand(args);
     }
 
-    /** Writes what is buffered, and stays corked. */
+    /** Writes the buffered commands now. Later commands are still buffered. */
     flush(): void {
         if (!this.#unsent) return;
 

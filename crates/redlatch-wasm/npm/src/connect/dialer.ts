@@ -10,7 +10,7 @@ import { since } from "./ticks.js";
 /** The backoff grows by this much per failure, from the second failure on. */
 const BACKOFF_STEP_MS = 5;
 const MAX_BACKOFF_MS = 100;
-/** How much longer than its last handshake a healthy node may take for the next. */
+/** A node counts as hung if a handshake takes this much longer than its previous handshake. */
 const MARGIN_MS = 1000;
 /**
  * Caps the measured duration of a handshake. A longer duration most likely means that the process
@@ -93,23 +93,27 @@ export class Dialer {
         while (this.#attempts.length > 0) this.#attempts.pop()?.controller.abort();
     }
 
-    /** Returns the error with which a command fails fast during the backoff, if any. */
+    /**
+     * During the backoff after a failed connection attempt, commands fail without connecting.
+     * Returns the error for such a command, or `undefined` if the command may connect.
+     */
     refusal(isRelease: boolean): NodeError | undefined {
         if (!this.failure) return undefined;
 
         const { error, at } = this.failure;
         if (!(error instanceof AuthError)) return this.#backoffLeft() > 0 ? error : undefined;
 
-        // After an authentication failure, don't fail fast: that error would end the call, and the
-        // next authentication may succeed. The exception is a release shortly after the failure.
-        // Failed calls retry their releases, and each retry must not trigger another
-        // authentication.
+        // After an authentication failure, let the command connect again. Returning the cached
+        // error would end the call, although the next authentication may succeed. The exception is
+        // a release within `MARGIN_MS` of the failure: failed calls retry their releases, and each
+        // retry must not trigger another authentication.
         return isRelease && since(at) < MARGIN_MS ? error : undefined;
     }
 
     /**
-     * Returns `true` if the link may drop a responsive connection now, in order to reconnect. This
-     * is rate-limited, because the address may lead to the same server again.
+     * Returns `true` if the link may drop a working connection now, in the hope of reaching another
+     * server. Allows that only once per `REPLICA_PAUSE`, because the address may lead to the same
+     * server again.
      */
     takeReplacement(): boolean {
         if (since(this.#replacedAt) < REPLICA_PAUSE) return false;

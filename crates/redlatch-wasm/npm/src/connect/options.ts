@@ -82,7 +82,10 @@ export function settingsOf(address: Address, options: ConnectOptions): Settings 
     };
 }
 
-/** Returns a key that is equal for clients that may share connections. @internal */
+/**
+ * Returns a key for the address and the connection options. Clients with equal keys may share
+ * connections. @internal
+ */
 export function sharingKey(address: Address, options: ConnectOptions): string {
     const { tls, credentials, nodeTimeout, binding } = options;
     const access = [

@@ -23,8 +23,8 @@ export interface SentinelReply {
 export type Replies = readonly (SentinelReply | undefined)[];
 
 /**
- * Returns the reply to follow, or in a tie one reply for each server. `followed` is the previous
- * choice.
+ * Chooses the primary, and returns a reply that names it. If several servers tie, returns one reply
+ * for each of them. `followed` is the previous choice.
  */
 export function choose(latest: Replies, followed: SentinelReply | undefined): SentinelReply[] {
     const replies = latest.filter((it) => it !== undefined);
@@ -32,8 +32,9 @@ export function choose(latest: Replies, followed: SentinelReply | undefined): Se
     const hasEpochs = replies.every((it) => it.epoch !== undefined);
     const epoch = (it: SentinelReply): number => (hasEpochs ? Number(it.epoch) : 0);
 
-    // Ignore a sentinel that names an unusable server against the majority, whatever its epoch. A
-    // sentinel that is left over from an earlier set-up keeps its high epoch for ever.
+    // Ignore a sentinel if it disagrees with the majority, and its own choice is down or a replica.
+    // Do so even if its epoch is higher: a sentinel that is left over from an earlier set-up keeps
+    // its high epoch for ever.
     const isOutvoted = (it: SentinelReply): boolean => agreed !== undefined && agreed !== it.name;
     const isUsable = (it: SentinelReply): boolean => !it.isDown && !it.isReplica;
     const credible = replies.filter((it) => isUsable(it) || !isOutvoted(it));

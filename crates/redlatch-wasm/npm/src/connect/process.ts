@@ -51,8 +51,8 @@ export function callAtExit(listener: () => void, isCalled: boolean): void {
 }
 
 /**
- * Returns `true` if a test has mocked the timers of Node.js. Only then is `port` used, because it
- * costs a few percent of each lock's time.
+ * Returns `true` if a test has mocked the timers of Node.js. `port` is used only in that case,
+ * because it makes each lock a few percent slower.
  */
 function hasMockTimers(): boolean {
     if (timers?.start === setTimeout) return timers.areMocks;

@@ -35,7 +35,10 @@ export class Sentinel {
     readonly #onChange: () => void;
     readonly #open: Open;
     readonly #link: Link;
-    /** Whether to subscribe to `+switch-master`, which happens once per connection of the link. */
+    /**
+     * Whether the next successful poll must subscribe to `+switch-master`. The subscription ends
+     * with the link's connection, so each new connection needs a new one.
+     */
     #needsSubscription = true;
     #mayQueryStateAt = 0;
     #named: string | undefined;
@@ -79,7 +82,9 @@ export class Sentinel {
         const send = (question: string): Promise<Reply> =>
             this.#link.send(["SENTINEL", question, this.#primary], { timeout });
 
-        // Query the state first, so that the address is never older than the epoch.
+        // Send `SENTINEL MASTER`, which returns the epoch, before the query for the address. If a
+        // failover happens between the two, the old address is then never paired with the new
+        // epoch.
         const mayQueryState = performance.now() >= this.#mayQueryStateAt;
         const [state, address] = await Promise.all([
             mayQueryState && send("MASTER").catch(ignore),
@@ -111,15 +116,19 @@ export class Sentinel {
     }
 }
 
-/** Joins an address with the names and values that `SENTINEL MASTER` has returned. */
+/**
+ * Builds a `SentinelReply` from the primary's address and from `state`, the flat list of names and
+ * values that `SENTINEL MASTER` has returned.
+ */
 function parseReply([host, port]: readonly Reply[], state: readonly Reply[]): SentinelReply {
     const fields = new Map<unknown, unknown>();
     for (let at = 0; at < state.length; at += 2) fields.set(state[at], state[at + 1]);
 
-    // Use the health fields of `state` only if they describe the server at this address. For a
-    // second, the leader of a failover has the new epoch, but still describes the former primary
-    // (`sentinelGetCurrentMasterAddress` in `sentinel.c` of Redis 7.2 names the new primary
-    // sooner). Without this check, the new primary would count as down.
+    // Use the health fields of `state` only if they describe the server at this address. The
+    // sentinel that leads a failover reports the new address and epoch early
+    // (`sentinelGetCurrentMasterAddress` in `sentinel.c` of Redis 7.2). For a second, its other
+    // fields still describe the former primary. Without this check, the new primary would count as
+    // down.
     const isDescribed = fields.get("ip") === host && fields.get("port") === port;
     const place = { host: `${host}`, port: Number(port) };
     const epoch = Number(fields.get("config-epoch"));

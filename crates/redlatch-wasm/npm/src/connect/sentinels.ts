@@ -33,7 +33,10 @@ export class Sentinels {
     /** The open connections to the primary, and how many more are being opened. */
     readonly #connections = new Set<Connection>();
     #attempts = 0;
-    /** The previous choice, so that a broken connection does not lead back to a former primary. */
+    /**
+     * The primary that was chosen last. It is kept after its connection breaks, so that a stale
+     * sentinel cannot lead the next connection back to a former primary.
+     */
     #followed: SentinelReply | undefined;
     /**
      * Whether the last attempt to connect failed. If so, the next attempt ignores `#followed`,
@@ -77,7 +80,10 @@ export class Sentinels {
         for (const sentinel of this.#sentinels.splice(0)) sentinel.close();
     }
 
-    /** Connects to the server that the sentinels choose: in a tie, the first that is a primary. */
+    /**
+     * Connects to the server that `choose` picks from the replies. In a tie, tries all candidates
+     * concurrently, and keeps the first that turns out to be a primary.
+     */
     async #openChosen(
         replies: Replies,
         race: AbortController,
@@ -112,7 +118,10 @@ export class Sentinels {
         throw joinErrors([...errors.values()]);
     }
 
-    /** Connects to a server, and follows it if it wins the race. */
+    /**
+     * Connects to the server that `reply` names. The first connection to succeed aborts `race`,
+     * which cancels the competing attempts, and its server becomes `#followed`.
+     */
     async #openNamed(
         reply: SentinelReply,
         race: AbortController,
@@ -168,7 +177,8 @@ async function pollAll(sentinels: readonly Sentinel[]): Promise<Replies> {
     await Promise.any(polls).catch(({ errors }) => Promise.reject(joinErrors(errors)));
 
     await new Promise<void>((resolve) => {
-        // The second timer lets a process that was blocked read the replies that have arrived.
+        // After `ms`, wait for one more timer. If the event loop was blocked, that gives it a
+        // chance to read the replies that have already arrived.
         const endAfter = (ms: number): Timer => inBackground(ms, () => inBackground(1, resolve));
 
         endAfter(AFTER_FIRST_MS);
@@ -182,8 +192,8 @@ async function pollAll(sentinels: readonly Sentinel[]): Promise<Replies> {
 
 /** Returns one error for attempts that have all failed. */
 function joinErrors(errors: readonly NodeError[]): NodeError {
-    // Leave out authentication and ACL errors, unless there are no others. Such an error in the
-    // message would end the call, although the other servers may recover.
+    // Leave out authentication and ACL errors, unless there are no others. A call stops retrying if
+    // the message contains such an error, but here the other servers may still recover.
     const outages = errors.filter((it) => !(it instanceof AuthError) && it.code !== "NOPERM");
     const [first, ...others] = outages.length > 0 ? outages : errors.slice(0, 1);
     return explained("", first, others.map(({ message }) => `; ${message}`).join(""));

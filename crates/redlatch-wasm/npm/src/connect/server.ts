@@ -14,8 +14,8 @@ import { Subscriber } from "./subscribe.js";
 import type { Address, Place } from "./url.js";
 
 /**
- * Warn when one address and user has this many separate connections. Small hosting plans allow only
- * 30.
+ * Warn when this many separate connections have the same address and user. Small hosting plans
+ * allow only 30 connections.
  */
 const MANY_CONNECTIONS = 20;
 
@@ -120,8 +120,9 @@ function openServers(): Server[] {
 }
 
 function checkTls(tls: { readonly ca?: unknown }): void {
-    // `tls.createSecureContext` of Node.js 20 silently ignores a `ca` that is no certificate, such
-    // as the name of a file. It then trusts no server, and our error would advise to pass `ca`.
+    // Check `ca` ourselves. `tls.createSecureContext` of Node.js 20 silently ignores a `ca` that is
+    // not a certificate, such as a file name. It then trusts no server, and our error would advise
+    // the user to pass `ca`, which they already did.
     const items = [tls.ca].flat();
     const isName = (it: unknown) => typeof it === "string" && it && !it.includes("-----BEGIN");
     const isOneLine = (it: unknown) => /^[^\n]*-----BEGIN.*-----END[^\n]*\s*$/.test(`${it}`);

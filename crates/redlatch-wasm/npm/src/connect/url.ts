@@ -36,7 +36,7 @@ export interface Address {
 
 interface Parts {
     readonly isTls: boolean;
-    /** Without the `@`. */
+    /** The `USER:PASSWORD` before the `@`, or `undefined` if there is no `@`. */
     readonly auth: string | undefined;
     readonly hosts: string;
     /** Without slashes at its ends. */
@@ -233,7 +233,8 @@ function sentinels(parts: Parts): Address {
         ...tlsParameters(parts),
     ]);
     if (unused && password !== undefined) {
-        // Do not name the parameter, which may be the rest of the password.
+        // An unescaped `&` in `sentinel_password` makes the rest of the password look like a
+        // parameter, so keep the parameter's name out of the error.
         throw new Error("a parameter has no effect here. In a password, write & as %26");
     }
     if (unused) throw new Error(`${unused} has no effect here`);
@@ -307,8 +308,8 @@ function unusedOf({ query, fragment, isTls }: Parts, used: readonly string[]): s
     const known = ["protocol", "db", "database", ...used];
     const unused = query
         .filter(([key]) => !known.includes(key))
-        // Quote a name only if it looks like a parameter's name. Anything else may be part of a
-        // password.
+        // Quote a key in the message only if it looks like a parameter's name. Any other key may be
+        // the rest of a password that has an unescaped special character.
         .map(([key]) => (/^[a-z_]{0,40}$/.test(key) ? `\`${key}\`` : "an unknown parameter"));
     return fragment && !isTls ? [...unused, "what follows `#`"] : unused;
 }

@@ -19,7 +19,10 @@ export class Renewal<Lock extends Extensible<Lock>> {
     readonly #onLoss: (loss: LostError, failure: unknown) => void;
     /** The error of the latest extension, if it failed. */
     #failure: unknown;
-    /** Cached, because `extend()` zeroes `lock.expiration` before it returns. */
+    /**
+     * A copy of `lock.expiration`. `extend()` zeroes the old lock's `expiration` before the new
+     * lock arrives here.
+     */
     #expiration = 0;
     #expiry: Timer | undefined;
     #next: Timer | undefined;

@@ -57,9 +57,9 @@ export function lockOptions(settings: Settings, clients: number, duration: numbe
     const delay = atLeastZero(retryDelay);
     const jitter = atLeastZero(retryJitter);
 
-    // Give a single server a long timeout: programs treat any failure as a busy lock, and there is
-    // no other server to fall back on. With several servers, keep the default, because a long
-    // timeout would delay each "busy" result while one server hangs.
+    // Give a single server a long timeout. Programs for node-redlock treat any failure as a busy
+    // lock, and there is no other server to fall back on. With several servers, keep our default
+    // timeout: while one server hangs, a long timeout would delay each "busy" result.
     const ofSingle = Math.min(Math.max(duration / 2, MIN_TIMEOUT_MS), MAX_TIMEOUT_MS);
     const nodeTimeout = settings.nodeTimeout ?? (clients === 1 ? ofSingle : undefined);
 

@@ -1,5 +1,5 @@
-// An in-memory node. It replies as Redis does, except where a call would otherwise wait for timers
-// that the test may have stopped.
+// An in-memory node. It replies as Redis does, with one exception. A test may have stopped the
+// timers, so the node avoids replies that would make a call wait for a timer.
 import type { TimeSource } from "../base/clock.js";
 import { DONE_MARK, EXTEND, INSPECT, REVOKED_MARK } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
@@ -8,8 +8,8 @@ import type { Keys } from "./keys.js";
 import { Scripts, lacks } from "./scripts.js";
 
 /**
- * A lock on a job's run with at least this ttl is a winner's lock, and not a short *claim*: see
- * recipes/contest.ts.
+ * To compete for a job, a client first takes a short lock, a *claim*, which the winner then
+ * extends: see recipes/contest.ts. A key with at least this ttl counts as the winner's lock.
  */
 const BEYOND_CLAIM_MS = 10_000;
 
@@ -20,11 +20,11 @@ export class MemoryNode implements Node {
     isDown = false;
 
     readonly #scripts: Scripts;
-    /** The keys of the job runs that the client has tried to claim. */
+    /** The lock keys of all `once` jobs that the client has tried to claim. */
     readonly #runs = new Set<string>();
     /**
-     * The keys of the runs with a claim in progress. Their commands succeed even while `isDown` is
-     * set, because the call would otherwise wait for the outage to end.
+     * The lock keys of the jobs that are being claimed right now. Commands for these keys succeed
+     * even while `isDown` is set, because the call would otherwise wait for the outage to end.
      */
     readonly #claiming = new Set<string>();
 
@@ -39,7 +39,7 @@ export class MemoryNode implements Node {
         this.#scripts.clear();
     }
 
-    /** Notes that the client begins to claim the run with this key. */
+    /** Records that the client is about to claim the job whose lock has this key. */
     expectClaim(key: string): void {
         this.#runs.add(key);
 
@@ -79,8 +79,9 @@ export class MemoryNode implements Node {
 
         const reply = this.#scripts.run(sha1, keys, args);
 
-        // Tell a competing client's read from the application's `inspect` by the number of keys.
-        // Unless the client is `plain`, `inspect` also reads the fence, which is a second key.
+        // A client that has lost the competition for a job sends `INSPECT`, and so does the
+        // application's `inspect`. Tell them apart by the number of keys: unless the client is
+        // `plain`, `inspect` also reads the fence, which is a second key.
         const isRival = sha1 === INSPECT && keys.length === 1 && this.#runs.has(key);
         return isRival ? asWinner(reply) : reply;
     }
@@ -102,8 +103,8 @@ export class MemoryNode implements Node {
 }
 
 /**
- * Raises the ttl in the reply, so that a run's lock looks like a winner's lock. A competing client
- * would otherwise take it for a claim, and wait for it to expire.
+ * Raises the ttl in an `INSPECT` reply to `BEYOND_CLAIM_MS`, so that the job's lock looks like a
+ * winner's lock. A competing client would otherwise take it for a claim, and wait for it to expire.
  */
 function asWinner([holder = null, ttl, fence = 0]: Reply[]): Reply {
     const hasEnded = [DONE_MARK, REVOKED_MARK].some((mark) => `${holder}`.endsWith(mark));

@@ -20,8 +20,8 @@ const MICROS_PER_MS = 1000;
 const MICROS_PER_SECOND = 1_000_000;
 
 /**
- * Matches the argument of a release whose client goes on waiting for the lock, and captures for how
- * many ms.
+ * A client that keeps waiting for the lock says so in an argument of its release. This matches that
+ * argument, and captures the waiting time in ms.
  */
 const WAITS = /^[lop](\d+)\//;
 
@@ -37,7 +37,10 @@ export class Scripts {
     readonly #fences: Keys<Fence>;
     /** The tokens of each lock's readers. They count only while the lock's key holds `READERS`. */
     readonly #readers = new Map<string, Keys<true>>();
-    /** The nonces of the writers that wait for each lock's readers. They keep new readers out. */
+    /**
+     * For each lock, the nonces of the writers that are waiting for its readers to finish. While a
+     * writer waits, new readers are rejected.
+     */
     readonly #writers = new Map<string, Keys<true>>();
 
     /** `now` returns the time in whole ms. */
@@ -46,7 +49,10 @@ export class Scripts {
         this.#fences = new Keys(now);
     }
 
-    /** Clears everything except the fences, which would repeat if the test's clock is frozen. */
+    /**
+     * Clears everything except the fences. Fences are derived from the clock, so if the test has
+     * frozen it, a cleared fence would be issued again.
+     */
     clear(): void {
         this.keys.clear();
         this.#readers.clear();
@@ -254,7 +260,7 @@ export class Scripts {
     }
 }
 
-/** Returns the value which says that the holder of this token has finished its job. */
+/** Returns the done mark: the value that replaces `token` in the key when its job is finished. */
 export function markOf(token: string): string {
     return nonceOf(token) + DONE_MARK;
 }

@@ -6,7 +6,7 @@ import type { Hold } from "./hold.js";
 /** A timer that is overdue by this much was cancelled with its request. */
 const OVERDUE_MS = 60_000;
 /**
- * Replaces `OVERDUE_MS` for a lock that the application is not waiting for. It can be short,
+ * Used instead of `OVERDUE_MS` if the application is not waiting for the lock. It can be short,
  * because freeing such a lock by mistake only loses a retry of its release.
  */
 const BRIEFLY_OVERDUE_MS = 1000;
@@ -35,8 +35,8 @@ export function forgetAbandoned(): void {
         timers.delete(lock);
 
         const maxOverdue = lock.isAwaited ? OVERDUE_MS : BRIEFLY_OVERDUE_MS;
-        // Keep a held lock for its ttl as well, because a later request may still extend or release
-        // it.
+        // If the lock is held, wait for its ttl on top of `maxOverdue`, because a later request may
+        // still extend or release it.
         const mayBeInUse = Date.now() - due < maxOverdue + (lock.isHeld ? lock.longestTtl : 0);
         if (mayBeInUse) timers.set(lock, due);
         else lock.forget();

@@ -30,13 +30,15 @@ import type { Hold, Resolvers } from "./hold.js";
 export class Acquisition implements Waiter {
     readonly hold: Hold;
     readonly attempts: Attempts;
-    /** Set if the lock may wait in the queues of the nodes. */
+    /** The call's nonce if it may wait in the nodes' queues, and otherwise `undefined`. */
     queueNonce: Uint8Array | undefined;
     readonly #call: Call;
     #resolvers: Resolvers | undefined;
     #forgetSignal = ignore;
     #isContended = false;
-    /** The deadline of the in-flight attempt. Tracked only over HTTP. */
+    /**
+     * The deadline of the in-flight attempt. `Infinity` between attempts, and if no node uses HTTP.
+     */
     #attemptEndsAt = Infinity;
     /** The nonce in hex. Empty until the call has registered for notifications. */
     #waiterId = "";
@@ -89,7 +91,8 @@ export class Acquisition implements Waiter {
         const { clock, isHttp } = this.hold.context;
         this.attempts.noteSent(timeout);
 
-        // Subtract 1 ms, because the module also reads the wall clock, which is rounded.
+        // Subtract 1 ms, because the module may consider the attempt timed out slightly earlier: it
+        // also reads the wall clock, which is rounded to whole ms.
         if (isHttp) {
             this.#attemptEndsAt = Math.min(this.#attemptEndsAt, clock.performance() + timeout - 1);
         }
@@ -136,12 +139,15 @@ export class Acquisition implements Waiter {
         if (this.#hasSpentDefaultBudget()) noteSpentBudget(error);
 
         // Report the attempt to admission control, unless the wait's deadline cut it short. Such an
-        // attempt is not a valid sample.
+        // attempt says nothing about how fast the nodes reply.
         if (kind !== EventKind.FailedDeadline) this.#noteVerdict(votes);
         this.#fail(error);
     }
 
-    /** Rejects an acquire that has failed, and leaves its releases to the background. */
+    /**
+     * If the acquire has failed, rejects the caller's promise now. Any remaining releases continue
+     * in the background.
+     */
     endCleanup(): void {
         const reject = this.#afterCleanup;
         if (!reject) return;
@@ -212,8 +218,8 @@ export class Acquisition implements Waiter {
         this.attempts.end();
         this.#afterCleanup = () => this.#stopListening().reject(error);
 
-        // If the wait timed out during an attempt, the votes belong to an earlier attempt, and so
-        // do not show which nodes have a key.
+        // Check whether the wait timed out during an attempt. If so, `error.votes` belong to an
+        // earlier attempt, so assume that any node may have the key.
         const isCutShort = context.clock.performance() >= this.#attemptEndsAt;
         // Over HTTP, wait for the releases unless `waitUntil` takes them over. AWS Lambda may
         // freeze the process before it has sent them, and the keys would then block the lock until

@@ -17,7 +17,7 @@ export class Attempts {
     /** Set while an attempt is in flight. */
     #begunAt: number | undefined;
     #nodeTimeout = 0;
-    /** The callback of a timer that waits for a slot. */
+    /** The callback of a timer that has fired, but is held back until a slot is free. */
     #delayedWake: (() => void) | undefined;
     #isOver = false;
 
@@ -51,8 +51,8 @@ export class Attempts {
     }
 
     /**
-     * Frees the slot before the attempt has a verdict, unless `use` says that a majority still owes
-     * a reply.
+     * Frees the slot early, before the attempt has succeeded or failed. Does nothing if `use` is
+     * `InFlight`, which means that a majority has yet to reply.
      */
     settle(use: SlotUse): void {
         if (use === SlotUse.InFlight || this.#begunAt === undefined) return;
@@ -87,7 +87,8 @@ export class Attempts {
         if (needsNoSlot) return wake();
 
         const proceed = ({ slot }: Admission): void => {
-            // Give the slot back if, while we waited for it, the timer was delivered or replaced.
+            // Give the slot back if `wake` no longer needs it. While we waited, `#wakeWithoutSlot`
+            // may have called it, or a newer timer may have replaced it.
             const isStale = this.#delayedWake !== wake;
             if (isStale) return slot?.window.leave(slot);
 
@@ -107,7 +108,10 @@ export class Attempts {
         else proceed(admission);
     }
 
-    /** Delivers a delayed timer now. The module sets no new timer until it receives this one. */
+    /**
+     * Runs `#delayedWake` without waiting for a slot. It cannot be dropped, because the module sets
+     * no new timer until it has been woken.
+     */
     #wakeWithoutSlot(): void {
         if (this.#delayedWake) queueMicrotask(this.#delayedWake);
         this.#delayedWake = undefined;

@@ -65,14 +65,17 @@ export class Lifetime {
         return this.#onSettled.length > 0 || this.#afterCleanup !== undefined;
     }
 
-    /** Calls `callback` once the process can exit without leaving a lost lock's keys behind. */
+    /**
+     * Calls `callback` once a lost lock is cleaned up. The process can then exit without leaving
+     * the lock's keys behind.
+     */
     afterCleanup(callback: () => void): void {
         if (this.#isCleanedUp || this.#sender.lock === undefined) return callback();
 
         this.#afterCleanup = callback;
-        // Re-arms the timer, because Cloudflare may have cancelled it with an earlier request (see
-        // the top of this file). Uses a microtask, because the module may still be reporting the
-        // loss.
+        // Wake the module, so that it sets a new timer. Cloudflare may have cancelled the old one
+        // when an earlier request ended (see the top of this file). Use a microtask, because the
+        // module may still be reporting the loss.
         queueMicrotask(() => this.#sender.input(Input.Wake));
     }
 
@@ -82,7 +85,7 @@ export class Lifetime {
         this.#afterCleanup = undefined;
     }
 
-    /** Resolves when the lock is settled. */
+    /** Resolves when the lock is settled: it has ended, and no release is left to retry. */
     whenSettled(): Promise<void> {
         return new Promise((resolve) => {
             if (this.#sender.lock === undefined) return resolve();
@@ -114,7 +117,7 @@ export class Lifetime {
         else this.#forgetSignal = onAbort(signal, () => this.keepRequest());
     }
 
-    /** Calls `callback` once: when the lock is released, or has been held for one retry delay. */
+    /** Calls `callback` when the lock is released, or after `MAX_RETRY_DELAY` if that is sooner. */
     afterHold(callback: () => void): void {
         this.#afterHold = () => {
             this.#afterHold = undefined;

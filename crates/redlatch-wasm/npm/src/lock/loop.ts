@@ -31,8 +31,8 @@ export class LockLoop implements Output {
 
         forgetAbandoned();
         const lock = context.core.open(this, encodeAll(names, context.keyPrefix), settings);
-        // A negative result is the code of a problem. Its message, if any, has arrived through
-        // `receive`.
+        // A negative result is a negated `Problem` code. If the problem has a message, the module
+        // has passed it to `receive`, which stored it in `sender.args`.
         if (lock < 0) throwIfProblem(-lock, sender.args[0]);
         sender.lock = lock;
     }
@@ -92,7 +92,10 @@ export class LockLoop implements Output {
         watchTimer(this.hold, ms);
     }
 
-    /** Runs after all commands and events of an input. `isQuiet` is set if no reply is pending. */
+    /**
+     * Runs when the module has processed an input, and emitted all its commands and events.
+     * `isQuiet` means that no reply is pending, and `isOver` that the module has closed the lock.
+     */
     afterInput(isQuiet: boolean, isOver: boolean, slotUse: SlotUse): void {
         const { hold } = this;
         hold.sender.round = undefined;

@@ -31,8 +31,9 @@ export interface VoteRecorder {
 const RELEASE_STEPS = 8;
 
 /**
- * The options of `Node.send`. The getter is an own property, so that a transport can spread the
- * options. All instances use the same getter function, so that they share one object shape.
+ * The options of `Node.send`. The `signal` getter is an own property, so that it survives if a
+ * transport spreads the options. All instances use the same getter function, so that they share one
+ * object shape.
  */
 class SendOptions {
     declare readonly signal: Signal;
@@ -68,7 +69,10 @@ export class Round {
     readonly isRelease: boolean;
     /** How many nodes have replied to a release that they deleted the key. */
     hadKey = 0;
-    /** Whether a release has followed these commands. */
+    /**
+     * Set on a round of acquires or repairs once the lock has sent a release. Its commands must not
+     * be retried after that.
+     */
     isUndone = false;
     readonly timeout: number;
     readonly #platform: Platform;
@@ -76,7 +80,10 @@ export class Round {
     #controller: AbortController | undefined;
     #timer: Timer | undefined;
     #pending = 0;
-    /** For each node that replies in order and has not yet replied to this release, its backlog. */
+    /**
+     * The `Backlog` of each node that has yet to reply to this release. Only nodes with `isOrdered`
+     * have an entry.
+     */
     readonly #backlogs: (Backlog | undefined)[] = [];
     #hasTimedOut = false;
     /** Set while the application waits for the release's outcome. */
@@ -164,9 +171,9 @@ export class Round {
         const repliesBefore = this.#backlogs.map((backlog) => backlog?.replies);
 
         this.#timer = this.#platform.wakeAfter(ms, () => {
-            // Restart the timeout, as two timers of half its length, if a node is still replying to
-            // earlier commands. Such a node is not late: the client has sent more than it can read
-            // in time.
+            // If a node is still working through earlier commands, restart the whole timeout, split
+            // into two timers. Such a node is not late: the client has sent more commands than it
+            // can read replies to in time.
             const isCatchingUp = this.#backlogs.some(
                 (backlog, node) => backlog && backlog.replies > (repliesBefore[node] ?? Infinity),
             );

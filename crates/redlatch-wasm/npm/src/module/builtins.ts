@@ -29,14 +29,14 @@ function nodeCrypto(): Module {
 }
 
 /**
- * A pool of random bytes for 64 locks, because even a small request for random bytes takes
- * microseconds.
+ * A pool of random bytes, enough for 64 locks. They are fetched in bulk, because even a small
+ * request for random bytes takes microseconds.
  */
 const pool = new Uint8Array(1024);
 /**
- * The pool is discarded after at most this long, or clones of a VM snapshot would create equal
- * tokens. A snapshot within this time is no concern: a busy client cannot be cloned anyway, because
- * the clones would share its locks.
+ * The pool is refilled after at most this long. Otherwise the clones of a VM snapshot would inherit
+ * the same bytes, and create equal tokens. A snapshot within this time is no concern: the client is
+ * then busy, and cannot be cloned anyway, because the clones would share its locks.
  */
 const POOL_MS = 10;
 let period = 0;

@@ -13,12 +13,16 @@ type Refusals = WeakMap<object, Error | undefined>;
 
 let refusals: Refusals | undefined;
 
-/** Returns a function that gives the server's error, as long as the client's handshake fails. */
+/**
+ * Starts watching `client`. The returned function gives the server's error while the client's
+ * handshakes fail, and `undefined` otherwise.
+ */
 export function watchAuth(client: Emitter): () => Error | undefined {
     refusals ??= new WeakMap();
 
     const events = (globalThis as Emitter).process?.getBuiltinModule?.("events");
-    // Unlike an "error" listener, an `errorMonitor` listener leaves unhandled errors unhandled.
+    // Listen with `errorMonitor`. An "error" listener would count as handling the errors, and so
+    // hide them from an application that has no listener of its own.
     const monitor = (events ?? client.constructor)?.errorMonitor;
     const needsListeners = monitor && client.on && !refusals.has(client);
     if (needsListeners) recordRefusals(client, monitor, refusals);

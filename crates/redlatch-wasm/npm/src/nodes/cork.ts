@@ -11,9 +11,9 @@ import { Burst, soon } from "../base/burst.js";
  */
 const UNCORKED = 8;
 /**
- * The client counts as busy once a burst has more than this many arguments, which is what
- * `UNCORKED` acquires have. For the next `BUSY_MS` ms, even the first writes of a burst are
- * buffered.
+ * The client counts as busy once the commands of a burst have more than this many arguments in
+ * total, which equals `UNCORKED` acquires. For the next `BUSY_MS` ms, even the first writes of a
+ * burst are buffered.
  */
 const BUSY_ARGS = 112;
 const BUSY_MS = 50;
@@ -23,9 +23,10 @@ const BUSY_MS = 50;
  */
 const MAX_CORKED = 24;
 /**
- * Replaces `MAX_CORKED` over TLS. There, Node.js finishes even a synchronous write only in the next
- * tick, and holds back further writes until then. An exit would lose those writes, so more commands
- * share the first write. See `TLSWrap::EncOut` in its `src/crypto/crypto_tls.cc`.
+ * Used instead of `MAX_CORKED` over TLS. With TLS, Node.js finishes even a synchronous write only
+ * in the next tick, and holds back further writes until then. A process exit would lose those
+ * further writes, so put more commands into the first one. See `TLSWrap::EncOut` in
+ * `src/crypto/crypto_tls.cc` of Node.js.
  */
 const MAX_CORKED_TLS = 256;
 
@@ -82,8 +83,8 @@ export function corkOf(client: object): (args: readonly string[]) => void {
 
             corked = 0;
             held.add(stream);
-            // Uncork in the very next microtask: after one `await`, the application may block, or
-            // send itself a signal.
+            // Uncork in the very next microtask. Any later could be too late: after a single
+            // `await`, the application may block the thread, or kill its own process with a signal.
             soon(() => {
                 if (held.delete(stream)) stream.uncork();
             });
@@ -101,7 +102,10 @@ export function isExiting(): boolean {
     return hasExitBegun;
 }
 
-/** Returns the sockets and batches that buffer commands. One `exit` listener serves all clients. */
+/**
+ * Returns the set of sockets and batches that are flushed when the process exits. The first call
+ * registers the `exit` listener, which serves all clients.
+ */
 export function uncorkedAtExit(): Set<Corked> {
     if (allCorked) return allCorked;
 

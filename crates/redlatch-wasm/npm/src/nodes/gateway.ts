@@ -5,7 +5,10 @@ const MAX_WORDS = 30;
 /** A word that shares this many consecutive characters with a secret may be part of that secret. */
 const MIN_SECRET_PART = 8;
 
-/** Returns the part of a body that explains it and is safe to show. It may be empty. @internal */
+/**
+ * Returns a short excerpt of a response body, with secrets removed, for an error message. The
+ * excerpt may be empty. @internal
+ */
 export function clueOf(body: string, json: unknown, secrets: readonly string[]): string {
     let text = messageOf(json) ?? body;
     for (const secret of secrets) {

@@ -90,10 +90,10 @@ function glideSubscriber(client: any, configuration: object): Subscribe {
 }
 
 /**
- * Restores the server's error code, which GLIDE 2.5 replaces by a name of its `ServerErrorKind`
- * (`glide-core/redis-rs/redis/src/parser.rs`). The error would otherwise have no `code`. The client
- * needs `NOPERM` to notice that the user may not run `EVAL`, and to try another way to call the
- * script.
+ * Rethrows an error with the server's original error code. GLIDE 2.5 replaces that code by a name
+ * from its `ServerErrorKind` (`glide-core/redis-rs/redis/src/parser.rs`), so the error would
+ * otherwise have no `code`. The client needs `NOPERM` to notice that the user may not run `EVAL`,
+ * and to try another way to call the script.
  */
 function rethrowWithCode(error: Error): never {
     const codes = [

@@ -144,10 +144,11 @@ function senderOf(client: any): Send {
     return (_, command, isRelease) => {
         if (isRestoringDatabase(client)) return Promise.reject(sendError(RESTORING, false));
 
-        // Remember the socket only if the command is written to it now, so that a different socket
-        // at reply time means a replay. ioredis 5.11 can be `ready` with a half-closed socket. It
-        // then queues the command (`sendCommand` in `Redis.js`), and sends it only once, on the
-        // next connection. Mistaking that for a replay would hide the loss that a release detects.
+        // Remember the socket that the command is written to. If the client has another socket when
+        // the reply arrives, ioredis has replayed the command. Remember none if the socket is not
+        // writable: ioredis 5.11 can be `ready` with a half-closed socket. It then queues the
+        // command (`sendCommand` in `Redis.js`), and sends it only once, on the next connection. If
+        // we mistook that for a replay, a release could not report a lost lock.
         const stream = client.status === "ready" && client.stream.writable && client.stream;
         reconnect.noteSent(command);
 
@@ -180,10 +181,10 @@ function senderOf(client: any): Send {
 
 /**
  * Returns `true` if ioredis is about to reconnect, so that a failed release is worth retrying soon.
- * In ioredis 5.11, `status` alone is not enough. It stays `ready` while the socket is half-closed
- * (see `senderOf`), also after `disconnect()` or `quit()`, which no reconnect follows. Only the
- * private `manuallyClosing` shows these two calls: see `Redis.js`, and `closeHandler` in
- * `redis/event_handler.js`.
+ * In ioredis 5.11, `status` stays `ready` while the socket is half-closed (see `senderOf`), so
+ * check the socket too. But the socket is also half-closed after `disconnect()` or `quit()`, and
+ * then no reconnect follows. Only the private `manuallyClosing` shows that one of these was called:
+ * see `Redis.js`, and `closeHandler` in `redis/event_handler.js`.
  */
 function isReconnecting({ status, stream, manuallyClosing }: any): boolean {
     if (manuallyClosing) return false;
@@ -250,7 +251,8 @@ function withNumbers(reply: Reply): Reply {
 }
 
 function ioredisName({ host, port, path, sentinels, name }: Options): string | undefined {
-    // With Sentinel, `host` is unused and is the same for all clients.
+    // With Sentinel, name the node after its first sentinel. `host` is unused there, so it would
+    // give all nodes the same name.
     const sentinel = sentinels?.[0];
     if (sentinel) return path ?? `${sentinel.host}:${sentinel.port}/${name}`;
     return path ?? (host && `${host}:${port}`);
@@ -289,7 +291,8 @@ function ioredisSubscriber(client: any): Subscribe {
             .on("error", end)
             .on("close", end)
             .on("message", (_: string, message: string) => listener(message));
-        // After a failover, the client connects to another server, so end the subscription.
+        // End the subscription when the main client's connection closes. After a failover, that
+        // client connects to another server, and the subscriber would stay with the old one.
         client.on("close", end);
         onEnd(subscription, () => {
             client.off("close", end);

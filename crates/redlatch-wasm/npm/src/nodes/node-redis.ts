@@ -30,9 +30,9 @@ export function nodeRedis(client: NodeRedisLike | NodeRedisRouter, name?: string
     const refusal = watchAuth(client);
     const explain = (error: Error): never => {
         if (error?.message === "The client is offline") throw sendError(error, false);
-        // node-redis 5.12 stops listening to the signal when it writes a command
-        // (`client/commands-queue.js`). So an aborted command was never sent, and the reason is the
-        // missing connection, which node-redis's message does not say.
+        // Replace "The command was aborted" by its real cause, the missing connection. node-redis
+        // 5.12 stops listening to the signal once it writes a command (`client/commands-queue.js`),
+        // so an aborted command was never sent.
         if (error?.message !== "The command was aborted") return rethrowWithAdvice(error);
         throw refusal() ?? sendError("not connected in time", false);
     };
@@ -153,9 +153,9 @@ function nodeRedisSubscriber(client: any): Subscribe {
         subscriber.on("error", end).unref();
         client.on("end", end);
         onEnd(subscription, () => client.off("end", end));
-        // If node-redis 5.12 is destroyed before it has its socket, it goes on to connect, and the
-        // socket stays open (`#connect` and `destroySocket` in `client/socket.js`). So wait for the
-        // `connect` event.
+        // Destroy the subscriber only after its `connect` event. If a client of node-redis 5.12 is
+        // destroyed before it has its socket, it connects anyway, and the socket stays open
+        // (`#connect` and `destroySocket` in `client/socket.js`).
         subscriber.once("connect", () =>
             onEnd(subscription, () =>
                 (subscriber.destroy ?? subscriber.disconnect).call(subscriber),

@@ -42,7 +42,10 @@ export class Reconnect {
         });
     }
 
-    /** Records a command. Reconnects if the command shows that an idle connection is dead. */
+    /**
+     * Records a command that is being sent. If the connection may have been idle, starts `#watch`,
+     * which reconnects if no reply arrives.
+     */
     noteSent(command: readonly string[]): void {
         this.#listen();
         const untilIdle = Math.max(this.#idleSince + IDLE_MS - performance.now(), 0);
@@ -108,7 +111,8 @@ export class Reconnect {
     }
 
     /**
-     * Returns `true` to allow a reconnect, unless one was recent or the client would stay closed.
+     * Returns `true` if the client may be disconnected now. Returns `false` if that was tried
+     * within `MIN_INTERVAL_MS`, or if ioredis would not reconnect afterwards.
      */
     #tryBegin(): boolean {
         const { status, options } = this.#client;

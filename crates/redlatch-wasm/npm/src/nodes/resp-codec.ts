@@ -43,7 +43,10 @@ export class Parser {
     secrets: readonly string[];
     #bytes: Uint8Array = new Uint8Array(0);
     #at = 0;
-    /** What remains to skip of an oversized reply: bytes of its current string, and values. */
+    /**
+     * While an oversized reply is being skipped: how many bytes of its current string are left, and
+     * how many values follow.
+     */
     #unwantedBytes = 0;
     #unwantedValues = 0;
 
@@ -75,8 +78,8 @@ export class Parser {
         if (start === this.#bytes.length) return undefined;
 
         const reply = isSkipping ? undefined : this.#reply(MAX_DEPTH);
-        // Find out how long the reply is at least. If it stops inside a bulk string, `#at` already
-        // points to where that string will end.
+        // Compute where the reply ends, or a lower bound if it is incomplete. If the bytes stop
+        // inside a bulk string, `#at` already points to where that string will end.
         const end = reply === undefined ? Math.max(this.#bytes.length, this.#at) : this.#at;
         if (end - start > MAX_REPLY_BYTES) {
             const error = new NodeError("the reply is too long");

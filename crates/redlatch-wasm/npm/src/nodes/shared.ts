@@ -13,7 +13,10 @@ export function nameIfAny(name: string | undefined): { name?: string } {
     return name ? { name } : {};
 }
 
-/** Attaches `health` to `send`, so that a release survives a transient failure. */
+/**
+ * Attaches `isDown` to `send` as its `health`. The client uses it to recognize a lost connection,
+ * and to retry a release while the library reconnects.
+ */
 export function withHealth(isDown: Health["isDown"], send: Node["send"]): Node["send"] {
     return Object.assign(send, { health: { isDown } });
 }
@@ -33,7 +36,8 @@ function isReadOnly(error: unknown): boolean {
 }
 
 /**
- * Returns `true` if only a replica gives this error, whether or not it is linked to its primary.
+ * Returns `true` if the error shows that the server is a replica. That includes the errors of a
+ * replica that has lost the link to its primary.
  */
 export function isOfReplica(error: unknown): boolean {
     return isReadOnly(error) || /\b(MASTERDOWN|stale replica)/.test(`${error}`);
@@ -55,7 +59,11 @@ export function afterRelease(again: Promise<Reply>): Promise<Reply> {
     );
 }
 
-/** Corrects the reply to a replayed command, which may have run twice and is not idempotent. */
+/**
+ * Corrects the reply to a command that was sent again after a reconnect. The first try may have run
+ * too. A release then finds no key, and `SET NX` finds its own token, but both have in fact
+ * succeeded.
+ */
 export async function afterReplay(
     send: (args: string[]) => Promise<Reply>,
     [name, key = "", token, ...flags]: readonly string[],

@@ -70,9 +70,10 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
         );
     }
 
-    // Redact each whitespace-separated part of the token. The `fetch` of Node.js 20 refuses a
-    // header with a line break, and its error quotes the header without a trailing line break. The
-    // whole token would not match that text, and would leak into the error.
+    // Redact each whitespace-separated part of the token separately. If the token contains a line
+    // break, the `fetch` of Node.js 20 refuses the header, and quotes it in its error, minus any
+    // trailing line break. A search for the whole token would not match that quotation, so the
+    // token would leak.
     const secrets = token.split(/\s+/);
     const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json" };
     const proxy = httpProxy(options, headers, secrets, errorOf);
@@ -129,7 +130,10 @@ export function upstashFromEnv(env: object, options?: Partial<UpstashOptions>): 
     );
 }
 
-/** Returns advice on what to pass, unless `env` may be an environment that lacks the variables. */
+/**
+ * Returns advice if `env` is the wrong kind of argument, such as a promise or a request. Returns
+ * `undefined` if it looks like an environment that merely lacks the variables.
+ */
 function adviceForOtherObject(env: unknown): string | undefined {
     const given = Object(env);
     const hasMethod = (name: string): boolean => typeof given[name] === "function";
@@ -138,8 +142,9 @@ function adviceForOtherObject(env: unknown): string | undefined {
     if (hasMethod("evalsha") || (given.url && given.token)) return "pass it to `upstash` instead";
     if (typeof given.env === "object") return "pass its `env`, such as `c.env` in Hono";
 
-    // Detect another argument of a handler. An environment holds only strings and bindings, whereas
-    // a request, a context or an event has one of these methods or properties.
+    // Detect a caller that passed the wrong argument of its Worker handler. An environment holds
+    // only strings and bindings, whereas a request, a context or an event has one of these methods
+    // or properties.
     const isOfHandler =
         ["waitUntil", "get", "fetch", "noRetry", "ackAll"].some(hasMethod) ||
         [given.headers, given.request].some((it) => typeof it === "object");

@@ -1,7 +1,10 @@
 // Backpressure: detects a node that has fallen far behind, so that new locks can skip it.
 import { MAX_BACKLOG } from "../base/constants.js";
 
-/** A backlogged node gets a probe acquire this often: its transport may have lost earlier ones. */
+/**
+ * A backlogged node still gets one acquire this often, as a probe. Its transport may have lost the
+ * earlier acquires, and without a new reply, the node would count as behind for ever.
+ */
 const PROBE_MS = 1000;
 
 export class Backlog {

@@ -11,7 +11,10 @@ import { ScriptCalls } from "./scripts.js";
 export interface Peer extends Pick<Node, "address" | "isHttp" | "isOrdered" | "timeoutHint"> {
     readonly name: string;
     needsSignal(): boolean;
-    /** Set only by our adapters, so a custom node gets no extra commands. */
+    /**
+     * The adapter's connection state. Only our adapters set it, so a custom node gets none of the
+     * extra retries that it enables.
+     */
     readonly health: Health | undefined;
     readonly send: Send;
     readonly scripts: ScriptCalls;
@@ -20,7 +23,10 @@ export interface Peer extends Pick<Node, "address" | "isHttp" | "isOrdered" | "t
     overdue?: NodeError;
 }
 
-/** Wraps a node, so that it runs each `EVALSHA` of the module. */
+/**
+ * Creates the peer of a node. Its `send` adds batching, and falls back from `EVALSHA` to other ways
+ * of calling a script.
+ */
 export function peerOf(core: Core, node: Node, name: string): Peer {
     const scripts = new ScriptCalls(core, node);
     return {

@@ -6,8 +6,8 @@ import type { Node, Reply, Signal } from "../base/node.js";
 import { textOf } from "../base/text.js";
 
 /**
- * Sends a command without modifying `args` or throwing synchronously. Stops trying other ways to
- * call a script once `isWanted` returns false.
+ * Sends a command. It never modifies `args`, and never throws synchronously. A failed script call
+ * is retried in another way, such as `EVAL` after `NOSCRIPT`, unless `isWanted` returns `false`.
  */
 export type Send = (
     args: readonly string[],
@@ -32,8 +32,8 @@ export function query(
             reject(timeoutError());
         });
 
-        // Only the package's own nodes read these. They are non-enumerable, so a transport that
-        // spreads the options does not copy them.
+        // Only the package's own nodes read `timeout` and `endsLock`. Make them non-enumerable, so
+        // that a transport that spreads the options does not copy them.
         const hidden = { timeout: { value: timeout }, endsLock: { value: endsLock } };
         const options = { signal: controller.signal as Signal };
         node.send(args, Object.defineProperties(options, hidden))

@@ -23,11 +23,17 @@ import { withRetry } from "./retry.js";
  * for each command would be slow.
  */
 const heads: Record<string, string[]> = {};
-/** Caches the SHAs of scripts with a header, by header and original SHA. */
+/**
+ * Caches the SHA that a script has once `Node.scriptHeader` is prepended. Keyed by the header and
+ * the original SHA.
+ */
 const hashes: Record<string, string> = {};
 
 export class ScriptCalls {
-    /** How many script calls were retried in another way. Later commands may overtake a retry. */
+    /**
+     * How many script calls were retried in another way, as with `EVAL` after `NOSCRIPT`. A change
+     * in this number tells callers that commands may have run out of order.
+     */
     retries = 0;
     readonly #core: Core;
     readonly #node: Node;
@@ -35,14 +41,18 @@ export class ScriptCalls {
     /** The `ScriptCall` that last worked. */
     #remembered: number;
     /**
-     * The SHAs of the scripts that the node has received since it last lacked a script. While this
-     * is set, any other script is sent with its source, because the node probably lacks it too.
-     * Waiting for `NOSCRIPT` instead could put the retry of a release after the application's QUIT.
+     * Set after the node has turned out to lack a script, and from the start with `logsErrors`. It
+     * holds the SHAs of the scripts that were sent since. Any other script is sent with its source,
+     * because the node probably lacks it too. If we waited for `NOSCRIPT` instead, the retry of a
+     * release could come after the application's QUIT.
      */
     #loaded: Set<string> | undefined;
     /** For each script, the value of `retries` when its source was last sent after `NOSCRIPT`. */
     readonly #sources = new Map<string, number>();
-    /** When to probe whether a node that lacked the current scripts has them now. */
+    /**
+     * If the node has only the scripts of an earlier version, this is when to check again whether
+     * it has the current ones.
+     */
     #recheckAt = 0;
 
     constructor(core: Core, node: Node) {
@@ -162,8 +172,8 @@ export class ScriptCalls {
 
     #recheck(): void {
         this.#recheckAt = performance.now() + SCRIPT_RECHECK;
-        // Probe by calling the release script without keys, which makes it fail before it writes
-        // anything.
+        // Check whether the node has the current release script, by calling it without keys. If the
+        // script exists, it fails before it writes anything, so the error shows which case applies.
         query(this.#node, ["EVALSHA", RELEASE, "0"]).catch((error) => {
             const message = encode(nodeError(error).message);
             this.#remembered = this.#core.script_after_probe(this.#remembered, message);

@@ -27,7 +27,10 @@ export class ShardCheck {
      */
     #dueAt = -Infinity;
     #backoff = MIN_CHECK_PAUSE;
-    /** Whether the server has returned its id. Until then, a check sends only one command. */
+    /**
+     * Whether the last check got a server id. If not, the next check sends a single command,
+     * instead of `SHARD_SAMPLES` commands.
+     */
     #isIdentified = false;
 
     constructor(node: Node) {
@@ -89,10 +92,10 @@ export class ShardCheck {
 }
 
 /**
- * Returns the ids of the standalone servers that serve keys like `key`. With `sendsScript`, loads
- * the script first. All commands are sent immediately, because a later command could follow the
- * application's `QUIT`. They get the id through a script, because some proxies close the connection
- * on a bare `INFO`.
+ * Sends `samples` script calls with different keys that resemble `key`, and returns the ids of the
+ * standalone servers that ran them. With `sendsScript`, loads the script first. All commands are
+ * sent immediately, because a later command could follow the application's `QUIT`. The id is read
+ * by a script, because some proxies close the connection on a bare `INFO`.
  */
 async function serversOf(
     node: Node,
@@ -119,8 +122,8 @@ function sampleKey(key: string, sample: number): string {
     const close = key.includes("{") ? key.indexOf("}", key.indexOf("{")) : -1;
     const at = close < 0 ? key.length : close;
 
-    // Scramble the sample's number. With weak hashes such as FNV, keys that differ in one digit
-    // hash to adjacent values.
+    // Scramble the sample's number, so that the keys spread over all shards. With weak hashes such
+    // as FNV, keys that differ in one digit hash to adjacent values.
     const digits = BigInt.asUintN(64, BigInt(sample + 1) * 0x9e37_79b9_7f4a_7c15n);
     return key.slice(0, at) + digits.toString(16).padStart(16, "0") + key.slice(at);
 }

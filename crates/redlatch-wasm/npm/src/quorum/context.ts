@@ -18,11 +18,14 @@ export interface Context {
     /** Whether the client registers its list of nodes. */
     readonly registers: boolean;
     /**
-     * The replies to the first round of registering the node list, if the second round was
-     * postponed to the next lock.
+     * Registering the node list takes two rounds of commands. If a lock ends between them, this
+     * keeps the replies to the first round, and the next lock sends the second.
      */
     firstRound?: (string | undefined)[] | undefined;
-    /** Whether two nodes have one address, and are not known to be different servers. */
+    /**
+     * Whether two nodes have the same address. Cleared once a majority has replied to a query for
+     * the server ids.
+     */
     hasTwins: boolean;
     /** The restart guard in ms, or 0 if it is off. */
     readonly restartGuard: number;
@@ -30,8 +33,9 @@ export interface Context {
     readonly idleCores: Core[];
     readonly lines: Lines;
     /**
-     * How many times a lock was granted while other calls waited in its line. Counts only locks for
-     * which the nodes keep no queues.
+     * Counts the grants that had another call waiting behind them in the line, for
+     * `FAIRNESS_INTERVAL` in client/admission.ts. Locks for which the nodes keep queues are not
+     * counted.
      */
     handOvers: number;
     /**
@@ -82,8 +86,8 @@ export function createContext(
     return {
         core,
         options,
-        // Don't register over HTTP or in Workers. If each request creates a client there,
-        // registering would cost every request two rounds.
+        // Don't register the node list over HTTP or in Workers. An application there may create a
+        // client for each request, and every request would then pay for two extra round trips.
         registers: !(acceptOtherNodes || isHttp || hasIsolatedRequests()),
         hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
         restartGuard: restartGuard ?? 0,

@@ -23,8 +23,8 @@ export async function checkServers(context: Context, timeout: number): Promise<v
     );
     let same = twins.filter(({ address }) => address === twins[0]?.address);
 
-    // Query the servers' ids, unless equal addresses already prove a duplicate. Over HTTP they do
-    // not, because a proxy may route by access token.
+    // Query the servers' ids, unless equal addresses already prove a duplicate. Over HTTP, equal
+    // addresses prove nothing, because a proxy may choose the server by the access token.
     if (same.length === 0 || same[0]?.isHttp) {
         const replies = await queryEach(context, commandsOf(context), timeout);
         const isConclusive = isMajority(replies, (reply) => reply !== undefined);
@@ -42,8 +42,9 @@ export async function checkServers(context: Context, timeout: number): Promise<v
 }
 
 /**
- * Registers the list for a lock with this ttl, if that is due. Sends commands only while the lock
- * `isInUse`: after that, the application may close its connections.
+ * Registers the client's node list on the nodes, if that is due. `ttl` is the ttl of the lock that
+ * triggers the registration. Commands are sent only while `isInUse` returns `true`: once the lock
+ * has ended, the application may close its connections.
  */
 export function registerIfDue(context: Context, ttl: number, isInUse: () => boolean): void {
     const keep = context.registers ? context.core.poll_lists(ttl) : -1;
@@ -70,7 +71,10 @@ async function register(context: Context, keep: number, isInUse: () => boolean):
     }
 }
 
-/** Returns each node's command for the first or the second round. */
+/**
+ * Returns each node's command for one round of the registration. The first round queries the server
+ * ids. The second, which needs the replies in `first`, registers the list for `keep` ms.
+ */
 function commandsOf(context: Context, first: Replies = [], keep = 0): string[][] {
     const { core, nodes, keyPrefix, name, restartGuard } = context;
     const key = `${SETTINGS_KEY}${keyPrefix && ":"}${keyPrefix}`;

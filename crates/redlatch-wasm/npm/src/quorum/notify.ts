@@ -5,13 +5,13 @@ import { NOTIFY_CHANNEL } from "../base/constants.js";
 import type { Node } from "../base/node.js";
 
 /**
- * How long the subscriptions stay open after the last waiter has left. With some Redis libraries,
- * their connections keep the process alive.
+ * How long the subscriptions stay open after the last waiter has left. This is short, because with
+ * some Redis libraries, an open subscription keeps the process alive.
  */
 const MAX_UNUSED_MS = 1000;
 /**
  * The timeout for subscribing, and the maximum backoff after a failure. The backoff has to grow
- * this long, because some Redis users are never allowed to subscribe.
+ * this long, because the ACL of some Redis users forbids subscribing, so that every retry fails.
  */
 const SUBSCRIBE_TIMEOUT_MS = 5000;
 const MIN_BACKOFF_MS = 20;
@@ -30,7 +30,10 @@ export class Notifications {
     readonly #nodes: readonly Node[];
     /** The waiters, keyed by nonce. */
     readonly #waiters = new Map<string, Waiter>();
-    /** For each node that is kept subscribed, the latest subscription attempt. */
+    /**
+     * For each node, the controller of its latest subscription attempt. `undefined` if the node is
+     * neither subscribed nor waiting to resubscribe.
+     */
     readonly #tries: (AbortController | undefined)[] = [];
     #unused: Timer | undefined;
 

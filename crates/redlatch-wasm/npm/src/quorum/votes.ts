@@ -74,12 +74,18 @@ function errorTextOf({ code = "", message }: NodeError): string {
     return `${code} ${message}`;
 }
 
-/** Returns `true` if the error is a denial, which a retry would not fix. @internal */
+/**
+ * Returns `true` if the node denies the client access, as with a wrong password. Unlike after an
+ * outage, a retry would not help. @internal
+ */
 export function isDenied(core: Core, error: NodeError): boolean {
     return diagnose(core, error).failure !== Failure.Outage;
 }
 
-/** Returns the kind of denial, if denials leave fewer than a quorum of nodes. */
+/**
+ * Returns the kind of denial if so many nodes deny the client access that the others are no
+ * majority. Returns `undefined` otherwise.
+ */
 export function denialOf(core: Core, votes: readonly Vote[]): Failure | undefined {
     const failures = votes.flatMap(({ error }) => (error ? diagnose(core, error).failure : []));
     const denials = failures.filter((failure) => failure !== Failure.Outage);
@@ -150,7 +156,10 @@ export function noteSpentBudget(error: Error): void {
         "set `retryDelay` to lift it";
 }
 
-/** Warns that a client with `count` nodes holds a lock on the nodes in the bit mask `common`. */
+/**
+ * Warns that the lock's holder has a different node list. `count` is the length of that list, and
+ * `common` is a bit mask of our nodes on which it holds the lock.
+ */
 export function warnOfOtherList(context: Context, count: number, common: number): void {
     const nodes = context.nodes.filter((_, index) => (common >> index) & 1);
     const text =

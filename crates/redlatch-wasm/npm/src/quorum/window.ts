@@ -40,7 +40,10 @@ interface Waiter {
     readonly queuedAt: number;
     /** From this time on, no other call may overtake it. */
     readonly dueAt: number;
-    /** The window's total outage time when the call arrived. */
+    /**
+     * The window's running total of outage time when the call arrived. The call's own `outage` is
+     * the growth of that total since.
+     */
     readonly outageBefore: number;
     readonly maxOutage: number;
     readonly deadline: number;
@@ -74,14 +77,18 @@ export class Window {
     /** The number of queued first attempts for each lock that has any. */
     readonly #perLock = new Map<string, number>();
     /**
-     * The recently queued first attempts that may overtake older calls, oldest first. Calls are
-     * added only while `#isAbandoned` is set. Some may have left the queue since.
+     * Candidates for overtaking older calls, oldest first. These are recently queued first attempts
+     * that had no other first attempt for their lock ahead of them. Calls are added only while
+     * `#isAbandoned` is set. Some may have left the queue since.
      */
     #fresh: Waiter[] = [];
     /** Whether a caller has cancelled its acquire since the queue was last empty. */
     #isAbandoned = false;
     #timer: Timer | undefined;
-    /** The votes of the latest attempt to which too few nodes replied. */
+    /**
+     * The votes of the latest attempt that failed because too few nodes replied. Queued calls
+     * report them if the outage ends their wait.
+     */
     #outageVotes: readonly Vote[] | undefined;
     /** Whether too few nodes replied to the latest attempt. */
     #hasFailed = false;
@@ -98,8 +105,9 @@ export class Window {
     }
 
     /**
-     * Takes a slot for a call of this `lock`. Waits for one until the `deadline`, until the nodes
-     * have been unavailable for `maxOutage` ms, or until the signal aborts.
+     * Takes a slot for a call of this `lock`, and waits if none is free. The wait ends without a
+     * slot at the `deadline`, when the signal aborts, or when the nodes have been unavailable for
+     * `maxOutage` ms.
      */
     enter(
         lane: Lane,
@@ -215,7 +223,9 @@ export class Window {
         }
     }
 
-    /** Returns a queued call for which a slot is free. */
+    /**
+     * Returns the queued call that should get the next slot, or `undefined` if none may start now.
+     */
     #next(now: number): Waiter | undefined {
         const [first, retry] = [this.#lanes[Lane.First].oldest, this.#lanes[Lane.Retry].oldest];
         const isAnyDue = now >= Math.min(first?.dueAt ?? Infinity, retry?.dueAt ?? Infinity);

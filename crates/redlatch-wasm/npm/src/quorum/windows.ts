@@ -8,9 +8,10 @@ import type { Core } from "../base/wasm.js";
 import { Window } from "./window.js";
 
 /**
- * How many window policies the module keeps for a client. Their ids are reused round-robin instead
- * of being freed, because a Worker's invocation can end without notice. If two windows end up
- * sharing a policy, each still limits its attempts.
+ * Each window has a policy in the module, which computes its limit. This is the maximum number of
+ * policies for a client. Their ids are reused round-robin instead of being freed, because a
+ * Worker's invocation can end without notice. If two windows end up sharing a policy, each still
+ * limits its attempts.
  */
 const MAX_POLICIES = 256;
 
@@ -18,7 +19,10 @@ export class Windows {
     readonly #open: () => Window;
     readonly #clusters: readonly Node[];
     readonly #keyPrefix: string;
-    /** Keyed by the names of the primaries that serve a key. Without a cluster, the name is "". */
+    /**
+     * The windows of each shard. The key joins the names of the primaries that serve the shard, one
+     * for each cluster node. It is "" if no node is a cluster.
+     */
     readonly #byShard = new Map<string, PerInvocation<Window>>();
 
     constructor(
@@ -35,7 +39,8 @@ export class Windows {
     }
 
     /**
-     * Returns the window for a lock of the running invocation. All its names are in one hash slot.
+     * Returns the running invocation's window for the lock on `names`. Only the first name is used
+     * to find the shard, because all names of a lock are in one hash slot.
      */
     of(names: readonly string[]): Window {
         let shard = "";
@@ -44,7 +49,8 @@ export class Windows {
     }
 
     #add(shard: string): PerInvocation<Window> {
-        // Each failover can bring a new name, so forget the idle windows now and then.
+        // Drop the idle windows when the map gets large. Each failover can bring a new primary, and
+        // so a new entry.
         if (this.#byShard.size >= MAX_POLICIES) {
             for (const [name, { current }] of this.#byShard) {
                 if (current.isIdle) this.#byShard.delete(name);

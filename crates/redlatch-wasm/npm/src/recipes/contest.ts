@@ -49,7 +49,10 @@ export interface Entry {
     readonly keep: number;
     /** The ttl of the winner's lock. */
     readonly ttl: number;
-    /** If unset, the call waits only during an outage. */
+    /**
+     * How long to wait for another replica to finish the job, in ms. If unset, the call waits only
+     * during an outage.
+     */
     readonly maxWait: number | undefined;
     readonly options: LockOptions & { wait: number };
 }
@@ -60,7 +63,7 @@ type Skipped = "done" | "running";
 /** An attempt that got no claim, or could not extend it. */
 interface FailedAttempt {
     readonly error: AcquireError | LostError;
-    /** The claim's token, once for each failed extension. */
+    /** Has one entry for each failed extension of the claim. Each entry is the claim's token. */
     readonly failedExtensions: readonly string[];
 }
 
@@ -114,8 +117,8 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
     } catch (error) {
         if (!(error instanceof AcquireError) || error instanceof OverloadedError) throw error;
 
-        // Let the releases go out first, so that the next read does not share their request. That
-        // way, a single job never needs `/pipeline`.
+        // Let the failed attempt's releases go out before the next command, which reads the lock.
+        // If they shared a request, even a single job would need the proxy's `/pipeline` path.
         if (context.isHttp) await endOfTick();
         return { error, failedExtensions: [] };
     }
@@ -124,8 +127,9 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
 }
 
 /**
- * Watches the run after a failed attempt, until another client has won it, or the next attempt is
- * due. If an attempt is due, resolves to the number of requests that were spent.
+ * Polls the job's lock after a failed attempt. Resolves to "done" or "running" if another client
+ * has won. If it is time for another attempt instead, resolves to the number of requests that the
+ * call has made so far.
  */
 async function watch(
     entry: Entry,
@@ -159,15 +163,16 @@ async function watch(
             );
         }
 
-        // The remaining kind of step reads the key.
+        // The step is `StepKind.Inspect`: read the lock on the nodes in `nodeMask`.
         const nodes = context.nodes.filter((_, index) => (nodeMask >> index) & 1);
         await readStateUntil(Progress.Enough, context, contest, name, nodes);
     }
 }
 
 /**
- * Reads a run's key on these nodes, until the contest reaches `goal` or every node has replied or
- * timed out.
+ * Reads the lock `name` on `nodes`, and passes each reply to `contest`. After each reply, `contest`
+ * reports as a `Progress` how much it knows about the job's state. Resolves to the latest
+ * `Progress` as soon as that is at least `goal`, or when every node has replied or timed out.
  */
 export async function readStateUntil(
     goal: Progress,
@@ -226,7 +231,11 @@ async function extendClaim(
     }
 }
 
-/** Releases a claim that was not extended. Rejects if another attempt could not succeed either. */
+/**
+ * Releases a claim that could not be extended. Resolves to the failed attempt if the lock was lost
+ * or too few nodes replied, so that the caller can retry. Rejects after an abort or any other
+ * error.
+ */
 async function abandon(
     { context, name, options }: Entry,
     claim: Hold,

@@ -58,8 +58,9 @@ export async function markDone(lock: Lock, keep: number, options: LockOptions): 
     const isKeptAlive = keepAlive(options.waitUntil, background);
 
     const end = await foreground;
-    // Wait briefly for the nodes beyond the majority, unless `waitUntil` covers them. The process
-    // may exit next, and the mark has to survive the failure of a node.
+    // A majority may have replied while other nodes are still storing the mark. Wait briefly for
+    // those nodes, unless `waitUntil` keeps their commands alive. The process may exit next, and
+    // the mark has to survive the failure of a node.
     if (!isKeptAlive) await mark.waitForSlowerNodes();
 
     if (end === MarkEnd.Lost) {
@@ -102,7 +103,7 @@ class Mark {
     #rejected = 0;
     /** The commands of the latest round. */
     #replies: Promise<void>[] = [];
-    /** The fill command of each node that was sent one. */
+    /** For each node that `#fillRejecting` has sent a `SET NX`, the promise of that command. */
     readonly #fills: Promise<unknown>[] = [];
 
     constructor(lock: Lock, keep: number, validity: number, nodeTimeout = 0) {
@@ -116,8 +117,9 @@ class Mark {
 
     /**
      * Sends the first round. If a Worker's clock was frozen during the job, the round's commands
-     * time out immediately. Such a round is not counted, or the job would stay unmarked. See "A
-     * Worker's clock" in base/clock.ts.
+     * time out immediately: see "A Worker's clock" in base/clock.ts. In that case, the count of
+     * rounds and the elapsed time start again from 0. Otherwise the core would stop retrying, and
+     * the job would stay unmarked.
      */
     async begin(): Promise<void> {
         const [, , ttl] = this.#nextStep(0, true);
@@ -127,14 +129,17 @@ class Mark {
         const hasReply = (this.#stored | this.#rejected) !== 0;
         if (!hasReply && elapsed > this.#timeout + LATE_TIMER) {
             this.#rounds = 0;
-            // Keep at least 1 ms. With zero validity, the next round would end at its first reply,
-            // and detect no loss.
+            // Leave at least 1 ms of validity. With none, the next round would end at its first
+            // reply, and so could not detect a loss.
             this.#validity = Math.max(this.#validity - elapsed, 1);
             this.#begunAt += elapsed;
         }
     }
 
-    /** Sends further rounds until the core stops them, which is sooner if the caller waits. */
+    /**
+     * Sends further rounds until the core returns a `MarkEnd`. With `isAwaited`, the caller is
+     * waiting, and the core stops sooner.
+     */
     async run({ isAwaited }: { isAwaited: boolean }): Promise<MarkEnd> {
         const { clock, platform } = this.#context;
         for (;;) {
@@ -170,8 +175,9 @@ class Mark {
     }
 
     /**
-     * Marks a job whose work has released its lock, or has handed it over. Resolves to `true` if a
-     * majority of the nodes was still free.
+     * Stores the mark if the job's own work has released the lock, or has handed it over. The token
+     * is then not ours to replace, so this uses `SET NX`. Resolves to `true` if a majority of the
+     * nodes was still free, and has stored the mark.
      */
     async afterRelease(): Promise<boolean> {
         await this.#lock.hold.release().catch(ignore);
@@ -179,7 +185,10 @@ class Mark {
         return this.#outcome() === MarkEnd.Stored;
     }
 
-    /** Fills each node that has rejected the mark, as soon as the core allows that. */
+    /**
+     * Sends the mark by `SET NX` to each node that has rejected it. Does nothing until the replies
+     * rule out that the lock was lost: see `Marking::may_fill` in the core.
+     */
     #fillRejecting(isRoundOver: boolean): void {
         const { core, nodes } = this.#context;
         if (!core.may_fill(this.#stored, this.#rejected, isRoundOver)) return;
@@ -261,8 +270,9 @@ class Mark {
         try {
             return `${await run(MARK)}` === "1";
         } catch (error) {
-            // Fall through if the call was denied: the Redis user is not allowed to send this
-            // script's source, and the node has only the scripts of an earlier version.
+            // If the call was denied, use the fallback below. A denial means that the node has only
+            // the scripts of an earlier version, and the Redis user may not send this script's
+            // source.
             if (!isDenied(context.core, nodeError(error))) throw error;
         }
 

@@ -105,7 +105,8 @@ export async function isDone(
 ): Promise<boolean> {
     const context = await redlatch.ready();
     const progress = await withCore(context, (contest) => {
-        // This contest only evaluates the keys. It makes no attempt, and so has no wait.
+        // Use a contest only to interpret the nodes' replies. It makes no attempt, so its wait is
+        // 0.
         contest.contest(FOREVER, 0, 0, false, 0);
         return readStateUntil(Progress.NotDone, context, contest, nameOf(job, run), context.nodes);
     });

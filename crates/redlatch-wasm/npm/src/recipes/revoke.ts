@@ -31,8 +31,8 @@ import { isDenied } from "../quorum/votes.js";
 import { inspectNode, keyIn } from "./shared.js";
 
 /**
- * The lease time with which a revoked lock is adopted for `now`. It only has to be long enough for
- * the release.
+ * With `now`, `revoke` adopts the revoked lock in order to release it. This is the lease time for
+ * that adoption, which only has to be long enough for the release.
  */
 const RELEASE_MS = 10_000;
 
@@ -66,7 +66,8 @@ export async function revoke(
     const token = hex(crypto.getRandomValues(new Uint8Array(nonceBytes))) + REVOKED_MARK;
 
     const revokeOn = async (node: Peer, index: number): Promise<boolean> => {
-        // The key of a node that has not replied may hold anything, so do not replace it.
+        // Skip a node that did not reply to the read above. Its key may hold anything, such as
+        // application data.
         if (keys.some((ofName) => !ofName[index])) throw timeoutError();
 
         const taken = names.filter((_, at) => keys[at]?.[index]?.holder !== null);
@@ -108,9 +109,9 @@ export async function revoke(
 }
 
 /**
- * Revokes the `writer` token on the nodes that had no key, because the holder may have repaired its
- * lock there meanwhile. Repeats until no node has the token, and updates `votes`. See
- * `Replacement::of_writer` in the core.
+ * Revokes the lock on the nodes that had no key at first. The holder may have written its key there
+ * meanwhile, to repair its lock. `writer` is the nonce of the holder's token. Repeats until no node
+ * has that token, and updates `votes`. See `Replacement::of_writer` in the core.
  */
 async function revokeRepairs(
     context: Context,
@@ -147,8 +148,8 @@ export async function replace(
     try {
         return `${await query(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
     } catch (error) {
-        // Fall through if the call was denied: the Redis user is not allowed to send this script's
-        // source, and the node has only the scripts of an earlier version.
+        // If the call was denied, use the fallback below. A denial means that the node has only the
+        // scripts of an earlier version, and the Redis user may not send this script's source.
         if (!isDenied(context.core, nodeError(error))) throw error;
     }
 

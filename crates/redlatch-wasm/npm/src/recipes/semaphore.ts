@@ -171,9 +171,10 @@ export class Semaphore {
 }
 
 /**
- * Returns how long a call may wait. The call tries several locks, so `maxAttempts` is converted to
- * the time that so many attempts would take at one lock. Over HTTP, the attempts are spread over
- * the wait.
+ * Returns how long a call may wait. A semaphore tries several locks, so it cannot apply
+ * `maxAttempts` directly. Instead it caps the wait at the time that so many attempts would take for
+ * a single lock. Over HTTP, attempts are by default spread over the whole wait, so only
+ * `maxAttempts: 1` shortens it.
  */
 function waitOf(options: LockOptions, maxAttempts: number | undefined, isHttp: boolean): number {
     const wait = checkNumber("wait", options.wait ?? constants.WAIT);
@@ -192,7 +193,10 @@ class Search {
      * Aborts when the call is over. Unless the call has a permit, the abort reason is its error.
      */
     readonly #callEnd = new AbortController();
-    /** The pending waits in queues. An aborted wait ends after its releases. */
+    /**
+     * The acquires that are waiting in the queues of permits. If one is aborted, its promise
+     * resolves only after its releases.
+     */
     readonly #waits = new Set<Promise<void>>();
     #permit: Lock | undefined;
     /** The error of the latest attempt. */
@@ -209,7 +213,10 @@ class Search {
         readonly options: LockOptions & { wait: number },
     ) {}
 
-    /** Finds a permit for a call that has `waited` in its client's line. */
+    /**
+     * Finds a permit. `waited` is how many ms the call has already spent in its client's line.
+     * `onBegun` is called when the first attempt starts.
+     */
     async run(waited: number, onBegun: () => void): Promise<Lock> {
         const { context, core } = this;
         const { signal, wait } = this.options;
@@ -258,7 +265,8 @@ class Search {
             } else if (kind === StepKind.Inspect) {
                 await this.#raceWithCallEnd(this.#readPermits(after, target));
             } else if (kind === StepKind.Blocked && !(this.#lastError instanceof ContendedError)) {
-                // All permits are taken, and the outage of the latest attempt has ended.
+                // All permits are taken. `#lastError` is from an outage that has since ended, so
+                // throw a `ContendedError` instead.
                 throw new ContendedError("", [], undefined);
             } else {
                 throw this.#lastError;
@@ -278,7 +286,8 @@ class Search {
         await this.#raceWithCallEnd(attempt);
         if (this.#permit) return;
 
-        // As with a lock, wait for the releases, because a caller that cancels may exit next.
+        // If the caller has cancelled, still wait for the attempt and its releases, as `acquire`
+        // does for a lock. The caller may exit next.
         const error = await attempt;
         if (this.#callEnd.signal.aborted) return;
 
@@ -301,7 +310,10 @@ class Search {
         });
     }
 
-    /** Waits in the queues of these permits, and of no others. 0 stands for none. */
+    /**
+     * Joins the queues of these permits, and leaves all other queues. Permits are numbered from 1,
+     * and an entry of 0 is ignored.
+     */
     #setQueues(permits: readonly number[]): void {
         for (const [permit, queue] of this.#queues) {
             if (permits.includes(permit)) continue;
@@ -361,7 +373,8 @@ class Search {
 
                 const keys = (await query(node, command, this.options.nodeTimeout)) as unknown[];
 
-                // A late reply must not count for the next read, or for another call.
+                // Ignore a late reply. By now, `core` may be in its next read, or be serving
+                // another call.
                 if (isEnough || endSignal.aborted) return;
                 isEnough = this.core.search_keys(index, encodeAll(keys.map(textOf)));
                 if (isEnough) resolve(undefined);

@@ -28,7 +28,10 @@ export function refuseShared({ shared }: LockOptions): void {
     if (shared) throw new InvalidRequestError(NOT_SHARED);
 }
 
-/** Runs `use` with a wasm object from the pool for the state of one call. */
+/**
+ * Runs `use` with a `Core` of its own, which holds the state of one recipe call. The `Core` is
+ * borrowed from the pool `idleCores`.
+ */
 export async function withCore<T>(
     { clock, core: clientCore, nodes, idleCores }: Context,
     use: (core: Core) => Promise<T>,
@@ -70,7 +73,10 @@ export function failureOf({ core }: Context, error: unknown): Failure {
     return denialOf(core, error.votes) ?? (isContended(error) ? Failure.Contended : Failure.Outage);
 }
 
-/** Returns the key in a reply, if any. A wrong-type error counts as a key without a token. */
+/**
+ * Returns `reply`, or `undefined` if it is an error. The exception is a wrong-type error: it shows
+ * that the key exists, so it is returned as a key with an empty holder.
+ */
 export function keyIn(reply: Sighting | undefined): Sighting | undefined {
     if (reply?.error?.message.includes(WRONG_TYPE)) return { holder: "" };
     return reply?.error ? undefined : reply;
