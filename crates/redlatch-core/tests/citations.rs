@@ -27,8 +27,8 @@ fn the_documentation_lists_every_rule_once() {
     assert_eq!(listed, Vec::from_iter(1..=RULES));
 }
 
-/// Canaries: R12 is not a citation of R1, and neither is a word that merely ends like a rule's
-/// name.
+/// Checks the test's own parser. `R12` must not count as a citation of `R1`, and neither must a
+/// word that merely ends in a rule's name.
 #[test]
 fn only_whole_names_of_rules_are_citations() {
     assert_eq!(cited("R1"), BTreeSet::from([1]));

@@ -136,7 +136,8 @@ fn a_failover_and_a_denial_are_recognised_as_redis_rs_prints_them() {
     assert!(is_denied(b"NoPerm: No permissions to access a key"));
 }
 
-/// Shows why the event loops in the manual handle all replies that have arrived in each pass.
+/// Shows why each pass of the manual's event loops handles all the replies that have arrived,
+/// instead of just one.
 #[test]
 fn a_slow_loop_keeps_its_lock_only_if_it_takes_all_replies_that_have_arrived() {
     for (replies_per_pass, is_kept) in [(usize::MAX, true), (1, false)] {
@@ -338,8 +339,8 @@ fn only_an_outage_fails_the_backlog_of_a_burst() {
 
 #[test]
 fn a_node_that_hangs_or_is_down_costs_a_bounded_number_of_locks_and_requests() {
-    // Make fewer calls under `just test`, which builds without optimizations. The gate runs this
-    // test again with the full number of calls.
+    // Make fewer calls under `just test`, which builds without optimizations and sets
+    // `REDLATCH_QUICK`. `just test-rest` runs this test again with the full number of calls.
     let calls = if std::env::var_os("REDLATCH_QUICK").is_some() { 1_500 } else { 20_000 };
 
     for (is_down, most) in [(false, 1_000), (true, 4_100)] {

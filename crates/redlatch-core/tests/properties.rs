@@ -24,7 +24,8 @@ mod told;
 use run::{Input, Line, Run, play};
 use story::{Answer, Drain, Number, Setup, Story, setups, stories, tidy_stories};
 
-// A model checker relies on states that can be copied, compared and hashed.
+// Check at compile time that states can be copied, compared and hashed, as a model checker
+// requires.
 const _: () = {
     const fn is_a_value<T: Copy + Eq + Hash>() {}
     is_a_value::<Lock>();
@@ -33,7 +34,7 @@ const _: () = {
     is_a_value::<Reply>();
 };
 
-/// Returns a configuration with `factor` times the requested number of cases.
+/// Returns a proptest configuration that runs `factor` times as many cases as usual.
 fn times(factor: u32) -> ProptestConfig {
     let usual = ProptestConfig::default();
     let beside = FileFailurePersistence::WithSource("proptest-regressions");
@@ -116,7 +117,8 @@ proptest! {
 proptest! {
     #![proptest_config(times(1))]
 
-    /// The clock saturates 584 years after its origin. The only guarantee there is not to panic.
+    /// The clock saturates 584 years after its origin. Near that limit, the lock guarantees only
+    /// that it does not panic.
     #[test]
     fn at_the_end_of_time_nothing_panics(story in stories(), left in 0..u64::MAX / 1_000) {
         let setup = Setup { origin: u64::MAX - left, ..story.setup };

@@ -265,7 +265,8 @@ impl Player {
         Ok(())
     }
 
-    /// Returns the latest command to `node`, or the one that `to kind@time` names.
+    /// Finds the command that a reply belongs to. By default, that is the latest command to `node`.
+    /// A line that ends in `to kind@time` selects an earlier one.
     fn command(&self, node: NodeId, to: &[&str]) -> Result<Command, String> {
         let (kind, at) = match to {
             [] => (None, None),
@@ -283,7 +284,8 @@ impl Player {
         named.map(|(_, command)| *command).ok_or(format!("{node:?} was given no such command"))
     }
 
-    /// Writes the outputs, and if `last` is set, also when the next timeout is due.
+    /// Appends the lock's outputs to `played`. If `last` is set, also appends when the next timeout
+    /// is due.
     fn drain(&mut self, played: &mut String, last: bool) {
         let commands: Vec<_> = std::iter::from_fn(|| self.lock.poll_command()).collect();
         self.handed_out.extend(commands.iter().map(|command| (self.now, *command)));
@@ -398,7 +400,7 @@ fn time(at: Instant) -> String {
     span(Duration::from_nanos(at.as_nanos()))
 }
 
-/// Milliseconds with as many decimals as they have.
+/// Formats `duration` in milliseconds, with as many decimals as it needs.
 fn span(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let text = format!("{}.{:06}", nanos / 1_000_000, nanos % 1_000_000);

@@ -1,5 +1,5 @@
-//! `Quorum::verdict` against a version that is obviously correct because it tries everything (R5,
-//! R8).
+//! Compares `Quorum::verdict` with a brute-force version, which tries every combination of replies
+//! (R5, R8).
 
 use redlatch_core::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict};
 
@@ -65,7 +65,8 @@ fn every_split_of_1_to_16_nodes_is_decided_as_soon_as_arithmetic_permits() {
             }
         }
     }
-    // Compositions of n into 4 parts, C(n + 3, 3), for n from 1 to 16.
+    // Check that every split was tried. There are C(n + 3, 3) ways to split n nodes among the 4
+    // kinds of vote, summed here for n from 1 to 16.
     assert_eq!(splits, 4_844);
 }
 

@@ -10,7 +10,7 @@ use crate::queue::{Nonce, Notify, Role, WaitQueue};
 /// Milliseconds on a node's wall clock, by which Redis expires keys. It may drift and jump.
 pub type WallMillis = u64;
 
-/// How long a free key is reserved for the next waiter (R18).
+/// How long a free key stays reserved for the next waiter, in milliseconds (R18).
 pub const RESERVATION_MS: u64 = names::RESERVATION_MS;
 
 /// A node's data for one resource, with room for `W` waiters.
@@ -27,7 +27,7 @@ pub struct Cell<const W: usize = 6> {
 /// The value of the lock key, and when it expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Key {
-    /// The owner, or a [`reservation`].
+    /// The owner's token, or a [`reservation`] for the next waiter.
     pub token: Token,
     /// The key exists until the wall clock has passed this time: Redis expires a key when
     /// `now > expires_at`.
@@ -35,16 +35,18 @@ pub struct Key {
 }
 
 impl Key {
-    /// Returns `true` if this key, which has not expired, rejects the acquire `op`.
+    /// Returns `true` if this key makes the acquire `op` fail. The caller must have checked that
+    /// the key has not expired.
     pub(crate) fn rejects(&self, now: WallMillis, op: &Op) -> bool {
-        // R22: a repair overrides a reservation.
+        // R22: a holder's repair may overwrite a key that is only reserved for a waiter.
         self.keeps_out(now, &op.token()) && !(op.is_repair() && is_reservation(&self.token))
     }
 
-    /// Returns `true` if this key, until it expires, rejects an acquire of `token`.
+    /// Returns `true` if this key prevents an acquire with `token`. Does not check whether the key
+    /// has expired.
     pub(crate) fn keeps_out(&self, now: WallMillis, token: &Token) -> bool {
-        // Ignore a reservation that expires more than `RESERVATION_MS` from now: the clock must
-        // have been set back since it was made.
+        // A reservation lasts `RESERVATION_MS`. If more than that is left, the clock must have been
+        // set back since the reservation was made, so ignore the reservation.
         let is_stale = is_reservation(&self.token) && self.expires_at > now + RESERVATION_MS;
         // R18: a waiter may take a key that is reserved for it.
         self.token != *token && self.token != reservation(&token.nonce()) && !is_stale
@@ -63,8 +65,11 @@ impl<const W: usize> Cell<W> {
         apply(std::slice::from_mut(self), now, op, notify)
     }
 
-    /// Deletes the fence if the clock is more than `retention` milliseconds past it, as Redis does
-    /// by expiring the fence key (R15). [`apply`] leaves this step to its callers.
+    /// Deletes the fence once its retention has passed, as Redis does by expiring the fence key
+    /// (R15).
+    ///
+    /// A fence is a timestamp in microseconds, and is kept for `retention` milliseconds after that
+    /// time. [`apply`] leaves this step to its callers.
     pub fn expire_fence(&mut self, now: WallMillis, retention: u64) {
         if now > fence_expiry(self.fence, retention) {
             self.fence = 0;
@@ -82,7 +87,7 @@ impl<const W: usize> Cell<W> {
         self.key = Some(Key { token, expires_at });
     }
 
-    /// Returns the key's remaining ttl, like `PTTL`.
+    /// Returns the key's remaining ttl in milliseconds, like `PTTL`, or 0 if there is no key.
     pub(crate) fn remaining(&self, now: WallMillis) -> u64 {
         self.key.map_or(0, |key| key.expires_at.saturating_sub(now))
     }
@@ -93,8 +98,10 @@ impl<const W: usize> Cell<W> {
         self.key.take_if(|key| is_released_by(&key.token, token)).is_some()
     }
 
-    /// Like [`WaitQueue::join`]. In addition, if the key is reserved for a poller and the joining
-    /// waiter becomes first in the queue, the reservation moves to that waiter.
+    /// Adds a waiter to the queue or removes it, and returns the result of [`WaitQueue::join`].
+    ///
+    /// If the waiter becomes first in the queue while the key is reserved for a poller, this also
+    /// deletes that reservation, so that [`hand_over`](Self::hand_over) can reserve the key anew.
     pub(crate) fn join(
         &mut self,
         now: WallMillis,
@@ -112,7 +119,7 @@ impl<const W: usize> Cell<W> {
         (is_queued, was_queued)
     }
 
-    /// Reserves a free key for the first live waiter (R18).
+    /// If the key is free, reserves it for the first waiter that polls or can be notified (R18).
     pub(crate) fn hand_over(&mut self, now: WallMillis, notify: Notify<'_>) {
         if self.key.is_none()
             && let Some(next) = self.queue.next(now, notify)
@@ -135,7 +142,8 @@ pub(crate) const fn reply(is_done: bool) -> Reply {
     }
 }
 
-/// Replaces the proposal in `op` with the node's time, `now`, if the two are too far apart (R15).
+/// Corrects the fence that an acquire proposes (R15). The proposal is a timestamp: if it is too far
+/// from the node's time, `now`, it is replaced with that time.
 ///
 /// [`apply`] leaves this step to its callers, so that a model checker can try fences without
 /// clocks.
@@ -150,8 +158,8 @@ pub fn correct_proposal(now: WallMillis, mut op: Op) -> Op {
     op
 }
 
-/// Runs `op` atomically on resources that are locked together, as the scripts do. Notifies the
-/// waiters to whom a release hands a key over.
+/// Runs `op` atomically on resources that are locked together, as the scripts do. If a release
+/// reserves a key for a listening waiter, `notify` is called for that waiter.
 pub fn apply<const W: usize>(
     cells: &mut [Cell<W>],
     now: WallMillis,
@@ -192,8 +200,8 @@ pub fn apply<const W: usize>(
     }
 }
 
-/// Runs an acquire. `proposal` is 0 if no fence is wanted. The script then neither reads nor
-/// reports fences.
+/// Runs an acquire. A `proposal` of 0 means that the client wants no fence, in which case the
+/// script neither reads nor reports fences.
 fn acquire<const W: usize>(
     cells: &mut [Cell<W>],
     now: WallMillis,
@@ -227,12 +235,14 @@ fn acquire<const W: usize>(
     Reply::Accepted { fence }
 }
 
-/// Returns the time until which a node keeps a fence.
+/// Returns when `fence` expires. A fence is a timestamp in microseconds, and the node keeps it for
+/// `retention` milliseconds after that time.
 pub(crate) const fn fence_expiry(fence: u64, retention: u64) -> WallMillis {
     (fence / 1_000).saturating_add(retention)
 }
 
-/// Raises the fences of all cells to the maximum of those fences and `fence`, and returns it.
+/// Sets every cell's fence to the same value, and returns that value. It is the largest of `fence`
+/// and the cells' current fences.
 fn raise_fences<const W: usize>(cells: &mut [Cell<W>], fence: u64) -> u64 {
     let fence = cells.iter().map(|cell| cell.fence).fold(fence, u64::max);
     for cell in cells {
@@ -241,8 +251,8 @@ fn raise_fences<const W: usize>(cells: &mut [Cell<W>], fence: u64) -> u64 {
     fence
 }
 
-/// Returns the value of a key that is reserved for a waiter. No attempt has the number 0, so no
-/// client owns a reserved key.
+/// Returns the token that reserves a key for the waiter with this nonce. Its attempt number is 0,
+/// which no real attempt has, so no client owns a reserved key.
 #[must_use]
 pub const fn reservation(nonce: &Nonce) -> Token {
     Token::new(*nonce, 0)
@@ -254,8 +264,8 @@ pub const fn is_reservation(token: &Token) -> bool {
     token.attempt() == 0
 }
 
-/// Returns `true` if releasing `released` deletes the key of `owner`. A release deletes the key of
-/// its own attempt and of earlier attempts with the same nonce.
+/// Returns `true` if a release of the token `released` deletes a key that holds the token `owner`.
+/// The nonces must be equal, and `owner` must be from the same attempt or an earlier one.
 pub(crate) fn is_released_by(owner: &Token, released: &Token) -> bool {
     owner.nonce() == released.nonce() && owner.attempt() <= released.attempt()
 }

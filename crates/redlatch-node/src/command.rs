@@ -70,7 +70,8 @@ pub enum Command<'a> {
         /// Redlatch's auxiliary keys: queue keys for a release, and fence keys for any other
         /// operation. There is one for each lock key, or there are none.
         ///
-        /// A reader's command has the fence key, the queue key and the readers' key.
+        /// For a reader's command, these are instead the lock's fence key, queue key and readers'
+        /// key, in that order.
         own_keys: Vec<&'a [u8]>,
         /// How long fences are retained, in milliseconds.
         retention_ms: u64,
@@ -81,7 +82,7 @@ pub enum Command<'a> {
     Inspect {
         /// The lock keys.
         names: Vec<&'a [u8]>,
-        /// Their fence keys, or none.
+        /// The fence key of each lock key. Empty if the command has no fence keys.
         fences: Vec<&'a [u8]>,
     },
     /// The script that declares a node new, so that the restart guard does not quarantine it.
@@ -114,7 +115,7 @@ pub enum Command<'a> {
 /// The arguments for the restart guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuardArgs<'a> {
-    /// The key in which the node keeps its `run_id`. Each application has its own marker.
+    /// The key in which the node stores its `run_id`. Each application has its own such key.
     pub marker: &'a [u8],
     /// The longest ttl of any client, in milliseconds.
     pub ttl_max_ms: u64,
@@ -154,7 +155,8 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Returns `true` if the command is an acquire that requests hints, and its script supports them.
+/// Returns `true` if the command is an acquire that requests hints (extra items in the reply), and
+/// its script supports them.
 pub(crate) fn wants_hints(args: &[&[u8]]) -> bool {
     /// The number of arguments of an acquire without hints.
     const ARGS: usize = 6;
@@ -164,8 +166,8 @@ pub(crate) fn wants_hints(args: &[&[u8]]) -> bool {
         && [ACQUIRE, ACQUIRE_SEVERAL, SHARED].iter().any(matches)
 }
 
-/// Finds the script that matches `predicate`, and returns its current version. The model implements
-/// only the current versions.
+/// Finds the script that matches `predicate`. If that is an older version of a script, returns the
+/// current version instead, because the model implements only current versions.
 fn find(predicate: impl Fn(&Script) -> bool) -> Option<Script> {
     let script = all_scripts().find(predicate)?;
     let versions = VERSIONS.iter().find(|versions| versions.released.contains(&script.sha1));
@@ -183,7 +185,8 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
         if ttl_max_ms > 0
             && let [others @ .., marker, _quarantine] = own_keys
         {
-            // Without a fence, the command repeats the lock key in the fence key's place.
+            // Drop the placeholder: if a guarded acquire has no fence, it passes the lock key again
+            // where the fence key would be.
             own_keys = if others == names { &[] } else { others };
             guard = Some(GuardArgs { marker, ttl_max_ms });
         }
@@ -257,7 +260,8 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
     }
 }
 
-/// Parses the argument that says how a client waits, such as `p6000/1790000000000`.
+/// Parses the release argument that says how a client waits. For example, `p6000/1790000000000` is
+/// a poller that keeps its position for 6000 ms, and has waited since that Unix time in ms.
 fn parse_wait(arg: &[u8]) -> Option<QueuePosition> {
     let (kind, rest) = arg.split_first()?;
     let (millis, since) = str::from_utf8(rest).ok()?.split_once('/')?;

@@ -12,7 +12,7 @@ use crate::{Command, Key, Node, Notify, Value, WallMillis, encode, no_listener};
 #[doc(hidden)]
 pub const NODES: usize = 3;
 
-/// The token of the other client to which the test gives a lock.
+/// The token of an imaginary other client, which holds the locks that the test assigns to it.
 #[doc(hidden)]
 pub const STRANGER: Token = Token::new([1; 16], 1);
 
@@ -42,7 +42,7 @@ pub enum Mode {
     Fail(Cause),
 }
 
-/// How the nodes differ from Redis.
+/// The test's overrides, which make the nodes behave differently from Redis.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct Behavior {
@@ -80,8 +80,8 @@ impl Nodes {
         }
     }
 
-    /// Returns `true` if the test withholds the lock with this key from the client: the nodes are
-    /// set to reject it, or the test has marked its job as running elsewhere.
+    /// Returns `true` if the test has made the lock `name` unavailable to the client. Either the
+    /// nodes are set to reject the lock, or the test has marked its job as running elsewhere.
     #[must_use]
     pub fn withholds(&self, name: &[u8]) -> bool {
         let is_running = |node| holds(node, 0, &STRANGER, &[name]);
@@ -128,7 +128,8 @@ impl Behavior {
         notify: Notify<'_>,
     ) -> Result<Value, &'static str> {
         if let Command::Op { guard: Some(guard), .. } = command {
-            // Fake nodes never restart, so skip the quarantine.
+            // Declare the node fresh, so that the restart guard does not quarantine it. Fake nodes
+            // never restart.
             let fresh = Command::DeclareFresh { marker: guard.marker };
             node.run(now, &fresh, &mut no_listener);
         }
@@ -162,7 +163,8 @@ impl Behavior {
                 if self.rejects(names)
                     && names.iter().all(|name| node.key(now, name).is_none()) =>
             {
-                // A job's lock needs a ttl, or the client would mistake it for foreign data.
+                // Report a ttl if this is a job's lock. Without a ttl, the client would mistake the
+                // key for foreign data.
                 let is_run = names.iter().any(|name| name.contains(&RUN_SEPARATOR.as_bytes()[0]));
                 let left = if is_run { Ttl::LIMIT.millis().cast_signed() } else { -1 };
                 let holder = Value::Bytes(STRANGER.to_hex().to_vec());

@@ -6,8 +6,10 @@ use redlatch_core::Reply;
 
 use crate::WallMillis;
 
-/// Keeps a node that may have forgotten locks from voting until all of those locks have expired
-/// (R16). A crash rolls the guard's state back together with the data.
+/// The restart guard (R16). A restarted node may have forgotten locks, so the guard keeps it from
+/// voting until all of those locks have expired.
+///
+/// The guard's state is part of the node's data, so a crash rolls both back together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Guard {
     /// The `run_id` under which the node last voted; 0 if it never did.
@@ -27,16 +29,18 @@ impl Guard {
             *self = Self { marker: run_id, quarantined_until: now + max_ttl };
         }
         if now > self.quarantined_until {
-            // Clear the quarantine. Redis has deleted the expired key by now, so a backward clock
-            // jump does not restore it.
+            // Clear the quarantine, so that a backward clock jump cannot bring it back. Redis
+            // behaves the same way, because it has deleted the expired quarantine key by now.
             self.quarantined_until = 0;
             return Ok(());
         }
         Err(Reply::Quarantined { remaining: Duration::from_millis(self.quarantined_until - now) })
     }
 
-    /// Declares that a node that has never voted is new, so it cannot have forgotten anything.
-    /// Returns `true` if the node had never voted.
+    /// Declares the node new, so that it is not quarantined: a new node cannot have forgotten
+    /// anything.
+    ///
+    /// Has no effect if the node has voted before. Returns `true` if it had never voted.
     pub fn declare_fresh(&mut self, run_id: u64) -> bool {
         let is_new = self.marker == 0;
         if is_new {
@@ -45,13 +49,14 @@ impl Guard {
         is_new
     }
 
-    /// Returns `true` if a node that runs as `run_id` would be kept from voting now.
+    /// Returns `true` if the node is quarantined at `now`. A `run_id` that differs from the stored
+    /// one counts as quarantined, because the node is new or has restarted.
     #[must_use]
     pub fn is_quarantined(&self, now: WallMillis, run_id: u64) -> bool {
         self.marker != run_id || now <= self.quarantined_until
     }
 
-    /// Returns the wall clock time until which the node does not vote.
+    /// Returns the wall clock time at which the quarantine ends, or 0 if no quarantine is stored.
     #[must_use]
     pub const fn quarantined_until(&self) -> WallMillis {
         self.quarantined_until

@@ -13,8 +13,10 @@ use crate::guard::Guard;
 use crate::queue::{Notify, WaitQueue};
 use crate::readers::Readers;
 
-/// The capacity of one queue. Further waiters poll. This is more than the number of waiters that a
-/// script scans (`MAX_STEPS`), so that the model shows the effect of that limit.
+/// The maximum number of waiters in one queue. Further waiters are not queued, and have to poll.
+///
+/// A script scans only the first `MAX_STEPS` waiters. This capacity is larger, so that the model
+/// shows the effect of that scan limit.
 const WAITERS: usize = 128;
 /// The maximum number of readers of one lock. Further readers wait.
 const READERS: usize = 256;
@@ -27,7 +29,7 @@ type Cell = cell::Cell<WAITERS>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     run_id: u64,
-    /// The restart guard of each application, by its marker.
+    /// The restart guards. Each application has its own, stored under the name of its marker key.
     guards: Keys<Guard>,
     locks: Keys<Key>,
     /// Fences, each with its expiry.
@@ -74,8 +76,8 @@ impl Node {
         store(&mut self.locks, name, key);
     }
 
-    /// Returns `true` if the restart guard of clients without a key prefix would keep the node from
-    /// voting now.
+    /// Returns `true` if the node is quarantined at `now`. Each key prefix has its own restart
+    /// guard; this checks the guard for the empty prefix.
     #[must_use]
     pub fn is_quarantined(&self, now: WallMillis) -> bool {
         let guard = self.guards.get(MARKER).copied().unwrap_or_default();
@@ -113,8 +115,9 @@ impl Node {
         }
     }
 
-    /// Runs one command of a batch. If the command is not on the batch's fast path, replies with
-    /// `ALONE`, which tells the client to send it separately.
+    /// Runs one command of a batch. A batch handles only the common cases, such as acquiring a free
+    /// key. In any other case the reply is `ALONE`, which tells the client to send the command
+    /// separately.
     fn run_in_batch(
         &mut self,
         now: WallMillis,
@@ -167,7 +170,8 @@ impl Node {
             _ => return None,
         };
         let token = Token::from_hex(token).ok()?;
-        // The model stores only tokens, so a pattern that is not plain hex matches any key.
+        // Match the pattern only if it is plain hex, as a prefix of the token. The model stores
+        // nothing but tokens, so any other pattern is taken to match every key.
         let digits = pattern.filter(|it| it.iter().all(u8::is_ascii_hexdigit)).unwrap_or_default();
         let key = self.read_key(now, name).filter(|key| key.token.to_hex().starts_with(digits));
         if let Some(key) = key {
@@ -179,7 +183,7 @@ impl Node {
         })
     }
 
-    /// Runs `mark.lua`. Returns `None` for all other commands.
+    /// Runs `mark.lua`, which marks a job's lock as done. Returns `None` for all other commands.
     fn mark(&mut self, now: WallMillis, args: &[&[u8]]) -> Option<Value> {
         let [b"EVALSHA" | b"EVAL", script, b"1", name, token, ttl] = *args else { return None };
         [MARK.sha1, MARK.text].into_iter().find(|it| it.as_bytes() == script)?;
@@ -210,7 +214,8 @@ impl Node {
         };
         let had_token =
             keys.clone().any(|key| key.token == token.in_key()) && names.iter().all(is_reader);
-        // For a rejected reader, any value in the key counts as the holder.
+        // Find the key that rejects the acquire, so that the hint can identify its holder. For a
+        // reader's acquire, take the key whatever its value is.
         let holder = keys.find(|key| token.is_shared() || key.rejects(now, op));
         let mut encoded = self.run(now, command, notify);
         if let Value::Array(items) = &mut encoded {
@@ -252,7 +257,8 @@ impl Node {
                     let left = self.key(now, name).map_or(-1, |key| signed(key.expires_at - now));
                     return Value::ints([1, encode_standing(standing), left]);
                 }
-                // Add the node's time if the client's clock may be wrong.
+                // Include the node's time in the reply if the proposal had to be corrected, or if
+                // the command was rejected. The client's own clock may be wrong.
                 let reports_time = corrected != *op || matches!(reply, Reply::Rejected { .. });
                 encode(op, &reply, Some(now).filter(|_| reports_time))
             }
@@ -327,7 +333,8 @@ impl Node {
         }
         if matches!(reply, Reply::Accepted { .. }) && !matches!(op, Op::Release { .. }) {
             for (fence, cell) in fences.iter().zip(&cells).filter(|(_, cell)| cell.fence > 0) {
-                // The readers' shared fence must outlive the last reader.
+                // While readers hold the lock, count the retention from the expiry of the lock key.
+                // The fence that they share must outlive the last reader.
                 let readers = cell.key.filter(|key| key.token == Token::READERS);
                 let expires_at =
                     readers.map_or(0, |key| key.expires_at.saturating_add(retention_ms));
@@ -376,8 +383,8 @@ fn store<T>(keys: &mut Keys<T>, name: &[u8], value: Option<T>) {
     }
 }
 
-/// Encodes the reply to `op` as its script does. `time` is the node's time, if the script reports
-/// it.
+/// Encodes the reply to `op` as its script does. `time` is the node's time to include in the reply,
+/// or `None` if the script does not report it.
 #[must_use]
 pub fn encode(op: &Op, reply: &Reply, time: Option<WallMillis>) -> Value {
     let number = |fence: &Option<Fence>| signed(fence.map_or(0, Fence::get));
@@ -398,7 +405,7 @@ pub fn encode(op: &Op, reply: &Reply, time: Option<WallMillis>) -> Value {
         (Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, Reply::Rejected { .. }) => {
             Value::ints([0])
         }
-        // Only clients produce `Unknown`.
+        // A node never replies `Unknown`. Clients use it for a missing or invalid reply.
         (_, Reply::Unknown) => Value::Error("ERR no reply".to_owned()),
     }
 }

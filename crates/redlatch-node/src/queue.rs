@@ -34,8 +34,8 @@ pub const fn no_listener(_: &Nonce) -> Notified {
     Notified::NoListener
 }
 
-/// The members of the sorted set in Redis, in order, with capacity `W`. A full queue drops new
-/// waiters.
+/// The waiters for one lock, in order. Models a sorted set in Redis, but has room for only `W`
+/// members: a full queue drops new waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitQueue<const W: usize> {
     /// The members, then empty slots.
@@ -44,7 +44,7 @@ pub struct WaitQueue<const W: usize> {
     expires_at: WallMillis,
 }
 
-/// A member of a queue. Waiters come first.
+/// A member of a queue. The derived order sorts all waiters before the `Unused` markers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Member {
     Waiter(Waiter),
@@ -53,14 +53,15 @@ enum Member {
     Unused(Client),
 }
 
-/// A waiting client. The order of the fields determines the order of the queue.
+/// A waiting client. The queue is sorted by the derived `Ord`, so the order of the fields matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Waiter {
     since: u64,
     pub(crate) role: Role,
     polls: bool,
     pub(crate) nonce: Nonce,
-    /// A poller's queue position expires when the wall clock has passed this time.
+    /// For a poller, its queue position expires once the wall clock has passed this time. For a
+    /// listener, this is 0 and unused.
     until: WallMillis,
 }
 
@@ -96,7 +97,7 @@ impl Role {
     }
 }
 
-/// The first half of a nonce.
+/// Identifies a client. It is the first half of each of the client's nonces.
 type Client = [u8; 8];
 
 impl<const W: usize> Default for WaitQueue<W> {
@@ -105,8 +106,8 @@ impl<const W: usize> Default for WaitQueue<W> {
     }
 }
 
-/// Does not hash `expires_at`: a queue expires far later than any time that a model checker
-/// explores.
+/// Leaves `expires_at` out of the hash. A model checker never advances time far enough for a queue
+/// to expire.
 impl<const W: usize> Hash for WaitQueue<W> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.members.iter().flatten().for_each(|member| member.hash(state));
@@ -138,8 +139,8 @@ impl<const W: usize> WaitQueue<W> {
 
     /// Adds a client to the queue or removes it, depending on the `position` in its release.
     ///
-    /// A listener's subscription is not checked. Returns whether the client is queued now, and
-    /// whether it was queued before.
+    /// Does not check whether a listener is really subscribed. Returns whether the client is queued
+    /// now, and whether it was queued before.
     pub(crate) fn join(
         &mut self,
         now: WallMillis,
@@ -180,7 +181,8 @@ impl<const W: usize> WaitQueue<W> {
         self.expires_at = now + QUEUE_MS;
     }
 
-    /// Removes a reader that has acquired the lock, possibly by using its reservation.
+    /// Removes a reader from the queue once it has acquired the lock. Also removes its client's
+    /// `Unused` marker, because the reader may have used a reservation.
     pub(crate) fn leave(&mut self, nonce: &Nonce) {
         self.take(nonce);
         self.remove(|member| *member == Member::Unused(client(nonce)));
@@ -195,9 +197,11 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    /// Returns `true` if the reservation of the poller `reserved` moves to the waiter `first`,
-    /// which must be at the head of the queue. The poller stays queued, with its normal deadline
-    /// restored.
+    /// Checks whether a reservation moves from the poller `reserved` to the waiter `first`, and
+    /// returns `true` if so. It moves only if `first` is at the head of the queue.
+    ///
+    /// The poller stays queued. Its deadline was shortened to the end of the reservation, so this
+    /// resets it to `PLACE_MS` from now.
     pub(crate) fn move_reservation(
         &mut self,
         now: WallMillis,
@@ -218,8 +222,11 @@ impl<const W: usize> WaitQueue<W> {
         })
     }
 
-    /// Returns the first waiter that polls or can be notified. Removes the listeners ahead of that
-    /// waiter: their clients are gone, or did not use their latest reservation.
+    /// Picks the waiter that gets the next reservation: the first one that polls or can be
+    /// notified.
+    ///
+    /// Removes the listeners ahead of that waiter. Their clients are gone, or did not use their
+    /// latest reservation.
     pub(crate) fn next(&mut self, now: WallMillis, notify: Notify<'_>) -> Option<Nonce> {
         let mut skipped = 0;
         for _ in 0..MAX_STEPS {
@@ -255,29 +262,31 @@ impl<const W: usize> WaitQueue<W> {
         })
     }
 
-    /// Returns the waiters that one script call scans.
+    /// Returns the first `MAX_STEPS` waiters. One script call scans no further.
     fn visible(&self) -> impl Iterator<Item = Waiter> {
         self.waiters().take(MAX_STEPS as usize)
     }
 
-    /// Returns the first writer, unless too many readers are ahead of it.
+    /// Returns the first writer among the first `MAX_STEPS` waiters.
     pub(crate) fn first_writer(&self) -> Option<Waiter> {
         self.visible().find(|waiter| waiter.role == Role::Writer)
     }
 
-    /// Returns `true` if a writer may be waiting: either a script call finds one, or it reaches its
-    /// scan limit and sees only readers.
+    /// Returns `true` if a writer may be waiting. A script scans only `MAX_STEPS` waiters, so if it
+    /// finds that many readers, it has to assume that a writer is behind them.
     pub(crate) fn may_have_writer(&self) -> bool {
         self.first_writer().is_some() || self.visible().count() == MAX_STEPS as usize
     }
 
-    /// Returns the readers that are ahead of all writers, as far as one script call scans.
+    /// Returns the readers that are ahead of all writers, up to `MAX_STEPS` of them.
     pub(crate) fn first_readers(&self) -> impl Iterator<Item = Waiter> {
         self.visible().take_while(|waiter| waiter.role == Role::Reader)
     }
 
-    /// Returns the number of live waiters ahead of a poller, excluding the `holder`, and whether
-    /// the poller has a queue position.
+    /// Counts the waiters ahead of `poller`, and also returns whether `poller` itself is queued.
+    ///
+    /// Two kinds of pollers are ignored: those that have expired, and the one whose nonce is in the
+    /// lock key (`holder`).
     pub(crate) fn ahead_of(
         &self,
         now: WallMillis,
@@ -293,8 +302,9 @@ impl<const W: usize> WaitQueue<W> {
             if waiter.polls && waiter.nonce == poller.nonce {
                 has_position = Some(counts(&waiter));
             } else if !waiter.polls || has_position.is_none() {
-                // Count every listener that sorts before the position in the peek, even if the
-                // poller's stored position is earlier.
+                // A peek carries a position, which can be later than the position stored for this
+                // poller. Count listeners up to the peek's position, but count pollers only up to
+                // the stored one.
                 ahead += u32::from(counts(&waiter));
             }
         }

@@ -11,7 +11,8 @@ use crate::cell::{
 };
 use crate::queue::{Notified, Notify, Role, Waiter};
 
-/// How long new readers stay blocked, at most, after a writer has last reported that it is waiting.
+/// A waiting writer blocks new readers. This is the longest time for which the block lasts after
+/// the writer last reported that it is waiting, in milliseconds.
 pub const WANTED_MS: u64 = names::PLACE_MS;
 
 /// The readers of a lock, which a node stores beside its [`Cell`]. Unlike Redis, the model rejects
@@ -21,7 +22,8 @@ pub struct Readers<const R: usize> {
     /// Readers, and reservations for readers.
     entries: [Option<Key>; R],
     readers_blocked_until: Option<WallMillis>,
-    /// The latest fence that a reader has stored; 0 if a writer has sealed since.
+    /// The latest fence that a reader has stored. 0 if there is none, or if a writer has sealed its
+    /// own fence since.
     pub(crate) fence: u64,
 }
 
@@ -39,8 +41,8 @@ impl<const R: usize> Hash for Readers<R> {
 }
 
 impl<const R: usize> Readers<R> {
-    /// Returns the readers and reservations that have not expired. They count only while the key
-    /// holds [`Token::READERS`].
+    /// Returns the readers and reservations that have not expired. The entries are valid only while
+    /// the lock key holds [`Token::READERS`].
     pub fn iter(&self, now: WallMillis) -> impl Iterator<Item = Key> {
         self.entries.iter().flatten().copied().filter(move |entry| now <= entry.expires_at)
     }
@@ -83,8 +85,9 @@ impl<const R: usize> Readers<R> {
                     true => self.release_reader(cell, now, token, position),
                     false => self.release_writer(cell, now, token, position),
                 };
-                // Skip the hand-over if the only waiting writer is outside the queue. The key has
-                // to stay free for that writer, or readers would starve it.
+                // Reserve a free key for the next waiter, unless readers are blocked by a writer
+                // that is not in the queue. The key has to stay free for that writer, or the queued
+                // readers would starve it.
                 if self.readers_blocked_for(now).is_none() || cell.queue.may_have_writer() {
                     cell.hand_over(now, notify);
                 }
@@ -93,8 +96,10 @@ impl<const R: usize> Readers<R> {
         }
     }
 
-    /// Returns a poller's standing in the queue after its `op` was applied, or `None` for any other
-    /// operation. For a cell without readers, call this on `Readers::default()`.
+    /// Tells a poller where it stands in the queue. Call this after applying `op`. Returns `None`
+    /// unless `op` is a poller's join or peek.
+    ///
+    /// For a cell without readers, call this on `Readers::default()`.
     #[must_use]
     pub fn standing<const W: usize>(
         &self,
@@ -164,8 +169,8 @@ impl<const R: usize> Readers<R> {
     /// microseconds. The first reader after a writer raises the fence, and overlapping readers
     /// share it.
     fn fence_of_reader(&self, stored: u64, time: u64, is_first: bool) -> u64 {
-        // Use the current whole second as a lower bound, because the node may have restarted with
-        // an older fence.
+        // The node may have restarted with an older fence. So when a reader raises the fence, or is
+        // the first reader, use at least `time` rounded down to a whole second.
         let whole_second = time - time % 1_000_000;
         if stored == 0 {
             time
@@ -198,8 +203,8 @@ impl<const R: usize> Readers<R> {
         if self.insert(reader) { Ok(()) } else { Err(left) }
     }
 
-    /// Returns `true` if no waiting writer is ahead of `reader`. A writer outside the queue is
-    /// always ahead.
+    /// Returns `true` if no waiting writer is ahead of `reader`. A writer can block readers without
+    /// being in the queue, and such a writer counts as ahead of every reader.
     fn may_read<const W: usize>(&self, cell: &Cell<W>, now: WallMillis, reader: &Token) -> bool {
         let is_ahead = || cell.queue.first_readers().any(|waiter| waiter.nonce == reader.nonce());
         self.readers_blocked_for(now).is_none() || cell.queue.may_have_writer() && is_ahead()
@@ -254,13 +259,13 @@ impl<const R: usize> Readers<R> {
             }
             Some(Waiting::Peeks | Waiting::Leaves) => None,
         });
-        // Treat a writer as waiting from its second attempt on, even without a position: pollers of
-        // earlier Redlatch versions send none.
+        // Pollers of earlier Redlatch versions send no queue position. So if a writer sends none,
+        // assume that it is waiting once it has made a second attempt.
         let seems_to_wait = (position.is_none() && token.attempt() > 1).then_some(WANTED_MS);
         if waits.is_none() && (was_queued || was_undone) {
-            // Unblock readers only when the last queued writer leaves. The scan can miss a writer
-            // that is far back in the queue, but that writer blocks readers again when it next
-            // joins.
+            // This writer has stopped waiting. Unblock readers, unless another writer is queued.
+            // `first_writer` can miss a writer that is far back in the queue, but that writer
+            // blocks readers again when it next joins.
             if self.readers_blocked_for(now).is_some() && cell.queue.first_writer().is_none() {
                 self.readers_blocked_until = None;
             }
@@ -282,13 +287,15 @@ impl<const R: usize> Readers<R> {
         }
     }
 
-    /// Returns how much longer new readers are blocked.
+    /// Returns how many more milliseconds new readers are blocked, or `None` if they are not
+    /// blocked.
     fn readers_blocked_for(&self, now: WallMillis) -> Option<u64> {
         self.readers_blocked_until?.checked_sub(now).filter(|left| *left <= WANTED_MS)
     }
 
-    /// Returns the lock key, which expires with its last reader. The expiry is at least `now + 1`,
-    /// because Redis cannot set an expiry of `now`.
+    /// Builds the lock key for the current readers, or returns `None` if there are none. The key
+    /// expires with the last reader, but not before `now + 1`, because Redis cannot set an expiry
+    /// of `now`.
     fn key(&self, now: WallMillis) -> Option<Key> {
         let expires_at = self.iter(now).map(|entry| entry.expires_at).max()?.max(now + 1);
         Some(Key { token: Token::READERS, expires_at })

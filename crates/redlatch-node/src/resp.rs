@@ -13,7 +13,7 @@ pub struct Item<'a> {
     pub kind: u8,
     /// The bytes of a string, or the rest of the line for other types.
     pub text: &'a [u8],
-    /// The number of following values that are nested in this value.
+    /// How many of the values after this one are nested in it, such as the elements of an array.
     pub children: usize,
 }
 
@@ -65,7 +65,7 @@ pub fn frame<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<&'a [u8]>> {
 ///
 /// # Errors
 /// Fails if the frame is not a command. An empty command is an error too: Redis does not reply to
-/// it, which would shift all later replies.
+/// it, so every later reply would be matched to the wrong command.
 pub fn arguments(frame: &[u8]) -> io::Result<Vec<&[u8]>> {
     let mut rest = frame;
     let args: Vec<_> = match item(&mut rest)? {

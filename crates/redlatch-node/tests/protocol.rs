@@ -87,8 +87,8 @@ fn the_nodes_time_counts_if_the_clients_is_not_near_it() {
     }
 }
 
-/// R15: once the retention has passed, the node's own time exceeds the stored fence, so the next
-/// fence does not depend on it.
+/// R15: a node can forget a fence after the retention. By then its clock is past that fence, so the
+/// next fence is higher anyway.
 #[test]
 fn a_fence_is_forgotten_when_the_clock_is_well_past_it() {
     let mut cell: Cell = Cell { fence: NOW * 1_000 + 999, ..Cell::default() };
@@ -133,7 +133,8 @@ fn a_key_that_is_taken_stays_as_it_is() {
     assert_eq!(cell.apply(NOW + TTL + 1, &acquire(token(2, 1), None), &mut no_listener), ACCEPTED);
 }
 
-/// R15: a node counts for a fence if it has the token and exactly that fence.
+/// R15: a seal's reply reports the node's fence. The client counts a node for a fence only if the
+/// node has the token and exactly that fence.
 #[test]
 fn a_seal_raises_the_fence_and_never_lowers_it() {
     let mut cell = Cell::default();
@@ -246,7 +247,8 @@ fn a_waiter_keeps_its_position() {
     assert_eq!(hand_over(&mut cell, token(9, 1), &[1, 2]).1, [first]);
 }
 
-/// R18: a stopped client delays other clients by only one reservation, however many waiters it has.
+/// R18: a client that has stopped does not use its reservations. However many waiters it has
+/// queued, it gets only one reservation, so it delays other clients only once.
 #[test]
 fn the_waiters_of_a_client_that_does_not_use_a_reservation_are_skipped() {
     let [stopped, other] = [nonce(1, 0), nonce(2, 0)];
@@ -258,8 +260,8 @@ fn the_waiters_of_a_client_that_does_not_use_a_reservation_are_skipped() {
     assert_eq!(hand_over(&mut cell, token(8, 1), &[1, 2]).1, [other]);
 }
 
-/// R18: a delayed release can requeue a waiter that has left. That waiter gets one reservation,
-/// whatever else its client does.
+/// R18: a delayed release can put a waiter back in the queue after it has left. That waiter gets
+/// only one reservation, even if its client keeps sending other commands.
 #[test]
 fn a_waiter_that_has_left_costs_one_reservation() {
     let [left, other] = [nonce(1, 0), nonce(2, 0)];

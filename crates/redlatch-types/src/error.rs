@@ -116,7 +116,7 @@ pub enum Error {
     /// client is running it or has run it.
     #[non_exhaustive]
     Blocked {
-        /// The lock of the run.
+        /// The name of the lock for this run of the job.
         resources: Resources,
         /// The reason why the job was not started.
         obstacle: Obstacle,
@@ -140,8 +140,8 @@ pub enum Error {
         nodes: usize,
         /// The names of the nodes that both clients have.
         common: Vec<Arc<str>>,
-        /// How long that client's node list stays registered on the nodes if it acquires no more
-        /// locks.
+        /// How much longer the nodes remember the other client's node list, if that client acquires
+        /// no more locks.
         remaining: Duration,
     },
     /// The client was closed by `Redlatch::shutdown`.
@@ -194,8 +194,11 @@ pub enum Found {
 }
 
 impl Found {
-    /// Fails if any of the keys' `contents` must not be revoked. If several must not, reports a
-    /// record in preference to another library's lock.
+    /// Checks that all keys may be revoked, given their `contents`. `is_foreign` also allows the
+    /// locks of other libraries.
+    ///
+    /// If the keys include both a record and another library's lock, the error is
+    /// [`Found::Record`].
     #[doc(hidden)]
     pub fn check(contents: impl Iterator<Item = Content>, is_foreign: bool) -> Result<(), Self> {
         match contents.filter(|content| !content.may_revoke(is_foreign)).max() {
@@ -280,7 +283,7 @@ impl Error {
         }
     }
 
-    /// Converts the error of a job's last attempt into one that names the `obstacle`.
+    /// Converts the error of a job's last attempt into [`Error::Blocked`], keeping its votes.
     #[doc(hidden)]
     #[must_use]
     pub fn blocked(self, resources: Resources, obstacle: Obstacle) -> Self {
@@ -288,8 +291,8 @@ impl Error {
         Self::Blocked { resources, obstacle, votes }
     }
 
-    /// Converts the error from extending a job's claim into the job's error: `AtRisk` becomes
-    /// `NoQuorum`.
+    /// Converts `AtRisk` to `NoQuorum`, and returns other errors unchanged. This is how a job
+    /// reports that its claim could not be extended.
     #[doc(hidden)]
     #[must_use]
     pub fn not_prolonged(self) -> Self {
@@ -297,7 +300,7 @@ impl Error {
         Self::NoQuorum { resources, votes }
     }
 
-    /// Explains why `resources` were not acquired.
+    /// Creates the error for an acquire of `resources` that failed with `cause`.
     #[doc(hidden)]
     #[must_use]
     pub fn of(cause: Cause, resources: Resources, votes: Votes) -> Self {
@@ -314,7 +317,8 @@ impl Error {
         }
     }
 
-    /// Creates the error of a call that got no slot in its client's admission window.
+    /// Creates [`Error::Overloaded`], for a call that could not start because its client had too
+    /// many calls in flight.
     #[doc(hidden)]
     #[must_use]
     pub const fn overloaded(resources: Resources) -> Self {
@@ -353,7 +357,7 @@ impl Error {
         self
     }
 
-    /// Adds to the error of an acquire that the call has spent its request budget.
+    /// Notes in an acquire's error that the call has used up the requests that it may make.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_spent_budget(mut self) -> Self {
@@ -560,7 +564,8 @@ impl From<ProposalError> for Error {
 }
 
 impl Votes {
-    /// Returns whether a lock was revoked, given the replies of all nodes.
+    /// Evaluates the replies to a revocation. Returns `true` if any node has revoked the lock, and
+    /// fails with [`Error::NoQuorum`] if at least half of the nodes failed.
     #[doc(hidden)]
     pub fn revoked(self, resources: &Resources) -> Result<bool, Error> {
         let is_failure = |vote: &&Vote| matches!(vote, Vote::Failed(_));

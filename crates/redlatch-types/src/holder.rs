@@ -17,7 +17,8 @@ pub struct Holder {
     pub name: Arc<str>,
     /// When the client acquired the lock, by the nodes' clocks. `None` if the lock has no fence.
     pub since: Option<SystemTime>,
-    /// Whether the key holds a mark (done or revoked) or a record, which no client renews.
+    /// `true` if no client will renew the key, because it holds a "done" mark, a "revoked" mark, or
+    /// an application's record.
     is_mark: bool,
 }
 
@@ -26,7 +27,8 @@ impl Holder {
     #[doc(hidden)]
     #[must_use]
     pub fn new(name: Arc<str>, fence: Option<Fence>) -> Self {
-        // Fences are the time of the grant in microseconds, or a little more.
+        // Read the fence as a timestamp: it is the time of the grant in microseconds, or a little
+        // more.
         let since = fence.map(|fence| Duration::from_micros(fence.get()));
         Self { name, since: since.map(|since| SystemTime::UNIX_EPOCH + since), is_mark: false }
     }
@@ -38,8 +40,8 @@ impl Holder {
         Self::new("this client".into(), None)
     }
 
-    /// Returns the holder of a key with this content, or `None` if the key is free or belongs to a
-    /// single client.
+    /// Describes a holder that is not one Redlatch client, such as readers or a finished job.
+    /// Returns `None` if the key is free, reserved, or an ordinary lock.
     #[doc(hidden)]
     #[must_use]
     pub fn of_content(content: Content) -> Option<Self> {

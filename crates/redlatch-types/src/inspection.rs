@@ -31,13 +31,13 @@ pub enum LockState {
     Free,
     /// A majority of the nodes has the same token.
     Held {
-        /// How long a majority keeps the token unless the lock is extended. `None` if it never
-        /// expires.
+        /// How long a majority of the nodes keeps the token unless the lock is extended. `None` if
+        /// the key never expires.
         remaining: Option<Duration>,
     },
     /// Readers hold the lock.
     Shared {
-        /// How long a majority keeps the last reader. `None` if the key never expires.
+        /// How long a majority of the nodes still has a reader. `None` if the key never expires.
         remaining: Option<Duration>,
     },
     /// The lock was revoked with `Redlatch::revoke`, and cannot be acquired yet.

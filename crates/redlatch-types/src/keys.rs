@@ -10,7 +10,8 @@ pub fn settings_key(key_prefix: &[u8]) -> Vec<u8> {
     [SETTINGS_KEY.as_bytes(), colon, key_prefix].concat()
 }
 
-/// Returns the key in which nodes keep the name of the client whose nonces begin with `client`.
+/// Returns the key in which the nodes store a client's name. `client` is the client's id, with
+/// which each of its nonces begins.
 #[doc(hidden)]
 #[must_use]
 pub fn client_key(key_prefix: &[u8], client: u64) -> Vec<u8> {

@@ -44,22 +44,23 @@ enum Purpose {
     Lock,
     /// A short lock with which `once` tries to claim a run of a job.
     Claim,
-    /// The lock of the client that has won a run, if the lock's ttl is `keep` (the time for which
-    /// the nodes remember the run).
+    /// The lock of the client that has won a run of a job. Used only if the lock's ttl equals
+    /// `keep`, the time for which the nodes remember the run. If `recover_after` shortens the ttl,
+    /// the purpose is `Lock` instead.
     Winner,
-    /// One of the acquires with which a semaphore call searches for a permit. `waited` is how long
-    /// the call has waited so far.
+    /// A semaphore call searches for a permit with several acquires, and this is one of them.
+    /// `waited` is how long the call has waited so far.
     Search {
         waited: Duration,
     },
 }
 
-/// When the first attempt ends.
+/// How the wait and split votes affect the first attempt of an acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FirstAttempt {
     /// The attempt gets its full time, even if the wait is shorter.
     Complete,
-    /// The attempt ends with the wait.
+    /// The attempt is cut short when the wait is over.
     WithinWait,
     /// The attempt gets its full time, and is not retried after a split vote.
     Only,
@@ -197,13 +198,15 @@ impl Options {
         !matches!(self.has_fence, Some(false))
     }
 
-    /// Returns `true` if metrics omit the lock, because the application may never see it.
+    /// Returns `true` if this acquire is a step in a semaphore's search for a permit. Metrics omit
+    /// such an acquire, because the application may never see it.
     #[doc(hidden)]
     pub fn is_internal(&self) -> bool {
         matches!(self.purpose, Purpose::Search { .. })
     }
 
-    /// Returns how much of the wait had elapsed before this acquire.
+    /// Returns how long a semaphore call had waited before this acquire. Zero for any other
+    /// acquire.
     #[doc(hidden)]
     pub const fn waited(&self) -> Duration {
         if let Purpose::Search { waited } = self.purpose { waited } else { Duration::ZERO }
@@ -223,8 +226,8 @@ impl Options {
     /// Takes each option that is not set from the `defaults` of the client.
     #[doc(hidden)]
     pub fn or(self, defaults: &Self) -> Self {
-        // Ignore the default `max_attempts` if the call sets its own wait, which the limit would
-        // cut short.
+        // If the call sets its own wait, ignore the default `max_attempts`, which could end the
+        // call before that wait is over.
         let default_attempts = if self.wait.is_none() { defaults.max_attempts } else { None };
 
         Self {
@@ -295,19 +298,22 @@ impl Options {
         Self { node_timeout: self.node_timeout.or(Some(node_timeout)), ..self }
     }
 
-    /// Renews the lock, for up to `max_hold` unless the application has set a limit.
+    /// Turns on renewal. `max_hold` applies only if the application has not set its own with
+    /// `renew_up_to`.
     #[doc(hidden)]
     pub fn renewed_up_to(self, max_hold: Duration) -> Self {
         Self { max_hold: self.max_hold.or(Some(max_hold)), ..self }
     }
 
-    /// Returns the wait of a job, as [`once::Contest::new`] takes it.
+    /// Returns the `wait` argument for [`once::Contest::new`]. It is zero if the options allow only
+    /// one attempt, and otherwise `None` if no wait is set.
     #[doc(hidden)]
     pub fn job_wait(&self) -> Option<Duration> {
         if self.can_wait() { self.wait } else { Some(Duration::ZERO) }
     }
 
-    /// Returns the options for the winner of a run. The nodes remember the run for `self.ttl`.
+    /// Returns the options with which the winner of a job's run holds its lock. `self.ttl` is taken
+    /// as `keep`, the time for which the nodes remember the run.
     #[doc(hidden)]
     pub fn for_run(self, defaults: &Self, dialect: Dialect) -> Result<Self, Error> {
         let options = self.waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
@@ -333,13 +339,14 @@ impl Options {
         self.wait(lead::CAMPAIGN).renewed_up_to(Duration::MAX)
     }
 
-    /// Returns the options of a call that acquires a permit. The call makes attempts on several
-    /// locks, so `max_attempts` is converted to the time that those attempts would take on one
-    /// lock.
+    /// Returns the options for a semaphore call.
+    ///
+    /// The call makes attempts on several locks, one for each permit. So `max_attempts` is replaced
+    /// by a limit on the wait: the time that so many attempts would take on one lock.
     #[doc(hidden)]
     pub fn for_permit(self, is_http: bool) -> Result<Self, Error> {
-        // Over HTTP, don't shorten the wait by default: the attempts are spread over the whole
-        // wait.
+        // Over HTTP, attempts are spread over the whole wait by default. So assume an unlimited
+        // delay between them, which leaves the wait unchanged if there is more than one attempt.
         let usual = if is_http { Duration::MAX } else { Retry::MAX_DELAY };
         let delay = self.delays.map_or(usual, |(_, max)| max);
         let limit =
@@ -356,9 +363,9 @@ impl Options {
 
     /// Makes one attempt on a permit.
     ///
-    /// If the call can wait, the attempt is not retried after a split vote. Otherwise, while a node
-    /// hangs, two calls would keep splitting the vote on one permit for seconds instead of trying
-    /// the other permits.
+    /// If the call can wait, the attempt is not retried after a split vote, so that the call moves
+    /// on to other permits. With such retries, two calls could keep splitting the vote on one
+    /// permit for seconds while a node hangs.
     #[doc(hidden)]
     pub fn for_try(self) -> Self {
         let first_attempt = if self.can_wait() { FirstAttempt::Only } else { self.first_attempt };
@@ -371,7 +378,8 @@ impl Options {
         Self { wait: Some(left), first_attempt: FirstAttempt::WithinWait, ..self }
     }
 
-    /// Returns the time within which even the first attempt has to end.
+    /// Returns the time limit that [`within`](Self::within) has set for all attempts, including the
+    /// first. `None` if the first attempt gets its full time.
     #[doc(hidden)]
     pub fn deadline(&self) -> Option<Duration> {
         if self.first_attempt == FirstAttempt::WithinWait { self.wait } else { None }
@@ -380,12 +388,13 @@ impl Options {
     /// Subtracts from the wait the time that an acquire has already `waited` inside the client.
     #[doc(hidden)]
     pub fn after(self, waited: Duration) -> Self {
-        // Keep at least 1 ns: zero means one attempt without a deadline.
+        // Don't let a nonzero wait drop below 1 ns. A wait of zero would mean one attempt without a
+        // deadline.
         let least = self.max_wait().min(Duration::from_nanos(1));
         Self { wait: Some(self.max_wait().saturating_sub(waited).max(least)), ..self }
     }
 
-    /// Converts the options for the protocol.
+    /// Builds the core's [`Config`] from these options.
     #[doc(hidden)]
     pub fn config(&self, quorum: Quorum) -> Result<Config, Error> {
         if self.recover_after.is_some() {

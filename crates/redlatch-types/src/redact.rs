@@ -2,7 +2,8 @@
 
 /// The maximum length in characters. Longer text is truncated.
 const MAX_TEXT: usize = 1_000;
-/// A lock token has 40 hexadecimal digits. The first 32 identify a waiter, and are just as secret.
+/// A run of at least this many hexadecimal digits is hidden. A lock token has 40 digits, but its
+/// first 32 identify a waiter, and are just as secret.
 const MIN_SECRET_DIGITS: usize = 32;
 /// The placeholder for a secret.
 const HIDDEN: &str = "***";
@@ -20,7 +21,7 @@ const HIDDEN: &str = "***";
 #[must_use]
 pub fn redact(text: &str) -> String {
     let safe = without_tokens(&without_passwords(text));
-    // Control characters could manipulate the terminal.
+    // Replace control characters, which could manipulate the terminal.
     safe.chars().take(MAX_TEXT).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 

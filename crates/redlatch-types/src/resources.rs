@@ -67,7 +67,7 @@ impl fmt::Display for Resources {
         for (index, name) in self.names().enumerate() {
             f.write_str(if index == 0 { "" } else { ", " })?;
             for c in String::from_utf8_lossy(name).chars() {
-                // Control characters could manipulate the terminal.
+                // Escape control characters, which could manipulate the terminal.
                 if c.is_control() { write!(f, "{}", c.escape_default())? } else { f.write_char(c)? }
             }
         }

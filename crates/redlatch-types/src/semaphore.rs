@@ -14,7 +14,7 @@ use redlatch_core::{Cause, NodeId, NodeSet};
 
 use crate::{Error, Options, Resources, Vote, Votes};
 
-/// The locks of a semaphore.
+/// The permits of a semaphore. Each permit is a separate lock.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Permits {
@@ -42,8 +42,10 @@ impl Permits {
         [b"MGET".to_vec()].into_iter().chain(keys).collect()
     }
 
-    /// Returns the command that stores the number of permits and replies with the number that the
-    /// previous client stored. Returns `None` after the first call.
+    /// Returns the command that checks whether clients agree on the number of permits. Returns
+    /// `None` after the first call.
+    ///
+    /// The command stores this client's number, and replies with the number that was stored before.
     pub fn comparison(&self, key_prefix: &[u8], dialect: Dialect) -> Option<[Vec<u8>; 6]> {
         let retention = match dialect {
             Dialect::Scripts { fence_retention, .. } => fence_retention,
@@ -65,9 +67,9 @@ impl Permits {
 /// Runs `search` until it gets a permit or fails. `search` and `options` must have the same wait.
 /// Returns the permit, and the total number of HTTP requests that its lock may make.
 ///
-/// `acquire` acquires the permit with the given number, within the given number of HTTP requests;
-/// dropping its future cancels the acquire. `read` gets the values of all permits from a node,
-/// after a delay.
+/// `acquire(permit, options, max_requests)` acquires one permit, with at most `max_requests` HTTP
+/// requests. Dropping its future cancels the acquire. `read(node, delay)` waits for `delay`, and
+/// then gets the values of all permits from `node`.
 #[doc(hidden)]
 pub async fn find_permit<G, A, R>(
     mut search: Search,
@@ -93,8 +95,8 @@ where
 
         match step {
             Step::Try(permit) => {
-                // Mark every attempt after the first as internal. The application sees only the
-                // first attempt, and the attempt that is granted.
+                // Mark every attempt after the first as internal, which hides it from metrics. The
+                // application sees only the first attempt, and the attempt that is granted.
                 let options = match last_error {
                     None => options.clone(),
                     Some(_) => options.for_search(Duration::ZERO),
@@ -146,7 +148,8 @@ impl<G, A: Future<Output = Result<G, Error>>> Queues<A> {
         Self { waits: [None, None] }
     }
 
-    /// Waits for these permits, and cancels the other waits. 0 stands for no permit.
+    /// Starts an acquire that waits for each of `permits`, unless one is already running, and
+    /// cancels the acquires for other permits. Permits are numbered from 1; 0 means none.
     fn set_permits(&mut self, permits: [usize; 2], acquire: impl Fn(usize) -> A) {
         for (wait, permit) in self.waits.iter_mut().zip(permits) {
             if wait.as_ref().is_none_or(|it| it.permit != permit) {
@@ -200,7 +203,7 @@ where
     .await;
 }
 
-/// Adds to `error` that the search has spent its request budget, if it has.
+/// If the search has used up its request budget, notes that in `error`.
 fn explain(error: Error, search: &Search) -> Error {
     if search.has_spent_budget() { error.with_spent_budget() } else { error }
 }

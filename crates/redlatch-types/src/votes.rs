@@ -97,20 +97,21 @@ impl fmt::Display for Vote {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Votes {
     pub(crate) nodes: Vec<(Arc<str>, Vote)>,
-    /// The nodes that have timed out: the index of each node, and the text for its timeout.
+    /// The index and the error text of each node that has timed out.
     overdue: Box<[(usize, Cow<'static, str>)]>,
-    /// The votes are about a permit of a semaphore.
+    /// Whether the lock is a permit of a semaphore.
     pub(crate) are_on_permit: bool,
-    /// So many nodes deny access that fewer than a majority remain.
+    /// Whether so many nodes deny access that the remaining nodes are not a majority.
     pub(crate) is_denied: bool,
-    /// The call has used up its budget of requests in a Worker.
+    /// Whether the call has used up the requests that it may make in a Worker.
     pub(crate) has_spent_budget: bool,
-    /// The result of [`Session::rejected_by`].
+    /// What the key holds on the nodes that rejected the acquire; see [`Session::rejected_by`].
     pub(crate) content: Content,
 }
 
 impl Votes {
-    /// Collects the most informative responses to a session, from the nodes with these names.
+    /// Builds the votes from each node's most informative response in `session`. `names` has the
+    /// names of the nodes, in order.
     #[doc(hidden)]
     pub fn of<E: fmt::Display>(
         names: impl Iterator<Item = Arc<str>>,
@@ -139,7 +140,7 @@ impl Votes {
         }
     }
 
-    /// Adds a cause to the vote of the node at `index`, if that node has timed out.
+    /// If the node at `index` has timed out, appends `cause` to its error text.
     #[doc(hidden)]
     pub fn explain_timeout(&mut self, index: usize, cause: &str) {
         let error = self.texts().nth(index).and_then(|(_, _, error)| error);
@@ -226,7 +227,9 @@ impl Votes {
         texts.collect::<Vec<_>>().join("; ")
     }
 
-    /// Returns the advice for each known error, each after a semicolon.
+    /// Returns advice for the nodes' errors, to be appended to a message:
+    /// `; first tip; second tip`. Each tip appears once. The string is empty if there is no advice
+    /// for any of the errors.
     pub(crate) fn advice(&self) -> String {
         let advice = self.failures().filter_map(|(_, error)| match error {
             Vote::TIMED_OUT => {

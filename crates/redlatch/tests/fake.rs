@@ -7,7 +7,7 @@ use redlatch::fake::Cause;
 use redlatch::{Error, Guard, LeaseView, LockState, Loss, Options, Outcome, Redlatch, Vote};
 use tokio::time::sleep;
 
-/// Longer than any test runs, so that even a fraction of it never elapses within a test.
+/// A duration that no test reaches. Timers that are set to a fraction of it never fire either.
 const FOREVER: Duration = Duration::from_secs(600);
 
 fn endless() -> Options {
@@ -146,8 +146,8 @@ async fn a_lock_that_is_not_renewed_is_lost_at_its_end_and_then_free() {
     drop(acquire(&redlatch, "job").await);
 }
 
-/// R14: without renewal, the lock would expire before `max_hold`. The test double has no virtual
-/// time.
+/// R14: the ttl is shorter than `max_hold`, so the lock lasts until `max_hold` only if it is
+/// renewed. This test runs in real time.
 #[tokio::test]
 async fn a_lock_is_renewed_for_as_long_as_it_may_be_held() {
     let (redlatch, _fake) = Redlatch::fake().expect("a fake");
@@ -176,8 +176,8 @@ fn programs_without_async_have_it_too() {
     assert!(!guard.is_valid());
 }
 
-/// The blocking API is meant for programs without async, but must also work under `#[tokio::main]`,
-/// beyond tokio's cooperative budget.
+/// The blocking API is meant for programs without async, but must also work under `#[tokio::main]`.
+/// There it must keep working after the task has used up tokio's cooperative scheduling budget.
 #[tokio::test]
 async fn the_blocking_api_outlasts_the_budget_of_a_task() {
     let redlatch = redlatch::blocking::Redlatch::from(Redlatch::fake().expect("a fake").0);
@@ -466,8 +466,8 @@ macro_rules! chain {
 
 chain!(deep_work a b c d e f g h i j k l m n o p q r s t u v w x y z);
 
-/// Guards against more `async` layers around the work, with which rustc would reach its recursion
-/// limit when it proves `Send`.
+/// Fails to compile if Redlatch wraps the work in more `async` layers. With more layers, rustc
+/// would reach its recursion limit while proving that the future is `Send`.
 #[tokio::test]
 async fn work_that_is_26_calls_deep_compiles_below_lead_once_and_using() {
     async fn job(redlatch: &Redlatch) -> Result<(), Error> {

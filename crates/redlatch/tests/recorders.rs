@@ -1,5 +1,5 @@
-//! Each version of `metrics` whose feature is enabled gets the metrics. The gate runs this test
-//! with both features, and `just check-crates` with each feature alone.
+//! Tests that metrics reach each version of the `metrics` crate whose feature is enabled. CI runs
+//! this test with both features, and `just check-crates` runs it with each feature alone.
 #![cfg(any(feature = "metrics", feature = "metrics-0_25"))]
 
 use std::collections::BTreeSet;

@@ -43,8 +43,8 @@ fn the_client_keeps_its_promises() {
     }
 }
 
-/// With this seed, one node has not replied before the release, so its connection may be idle.
-/// Without that node the release lacks a majority, so the client may have to repeat the release.
+/// A regression seed. One node has not replied by the time of the release, so its connection may be
+/// idle. The release needs that node for a majority, so the client may have to send it again.
 #[test]
 fn a_release_may_wait_for_an_idle_connection_to_be_replaced() {
     let plan = Plan::draw(0x126d_6f6a_bc82, Profile::Synchronous);
@@ -68,8 +68,8 @@ fn contended(seed: u64, nodes: u8, faults: &[Fault]) -> Plan {
     plan
 }
 
-/// Returns `true` if the lock changes hands quickly. A turn takes about 1.8 ms if each release
-/// notifies the next client.
+/// Returns `true` if the lock changes hands quickly, with more than 2,000 grants in the run. If
+/// each release notifies the next client, there is a grant about every 1.8 ms.
 fn is_brisk(system: &impl System, plan: &Plan) -> bool {
     let outcome = check(plan, system).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{} grants: {plan}", outcome.grants);

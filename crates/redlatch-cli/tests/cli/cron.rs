@@ -65,7 +65,8 @@ fn the_outer_locks_are_harmless_in_a_script_and_do_not_grow_with_each_successor(
         command.env("REDLATCH_OUTER_LOCKS", &inherited);
         inherited = ended(command).with_code(0).stdout.replace('\n', "");
 
-        // Allow no comma: commas separate entries, and the variable must still have only one entry.
+        // Check that the variable still has only one entry. Entries are separated by commas, so
+        // `is_plain` does not allow a comma.
         let is_plain = |it: char| it.is_ascii_alphanumeric() || it == ':';
         assert!(!inherited.is_empty() && inherited.chars().all(is_plain), "{inherited}");
     }

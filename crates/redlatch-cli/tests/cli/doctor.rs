@@ -74,7 +74,8 @@ fn nodes_for_tests_are_no_reason_for_a_warning() {
     let cluster = Cluster::start(3);
     let ended = run_doctor(&cluster.urls(), &[]).with_code(0);
     assert_eq!(diagnostics(&ended), [("test_nodes".to_owned(), None)], "{ended:?}");
-    // With one persistent node, warn about the other nodes: they may just not be configured yet.
+    // Once one node is persistent, the nodes no longer look like test nodes. Expect warnings about
+    // the other two, which may just not be configured yet.
     let safe = safe();
     let urls = [cluster[0].url(), cluster[1].url(), safe.url()];
     let kinds = diagnostics(&run_doctor(&urls, &[]).with_code(1));
@@ -207,7 +208,7 @@ fn a_server_with_two_addresses_is_found() {
     let text = json["diagnostics"][0]["message"].as_str().expect("a text");
     let (tcp, unix) = (server.addr().to_string(), server.unix_url());
     let unix = unix.rsplit("://").next().expect("a path");
-    // The diagnostic is for whichever address connected later.
+    // Accept either address: the diagnostic is reported for whichever connected later.
     let expected = if *node == tcp { unix } else { tcp.as_str() };
     assert_eq!(text, format!("is the same server as {expected}"));
 }
@@ -228,8 +229,8 @@ fn nodes_that_are_down_or_hang_are_found_in_bounded_time() {
 #[test]
 fn a_node_that_takes_too_long_to_answer_is_found() {
     let server = safe();
-    // A node is slow if its reply takes more than half of the node timeout. At 1 ns, any reply
-    // does.
+    // Set a node timeout of 1 ns, so that the node is always slow. A node counts as slow if its
+    // reply takes more than half of the node timeout.
     let ended = assert_found(&server, &server.url(), &["--node-timeout", "1ns"], &["slow"]);
     assert!(ended.json()["nodes"][0]["latency_us"].as_u64().is_some(), "{ended:?}");
 }
@@ -286,7 +287,8 @@ fn what_a_user_may_not_ask_is_told_to_be_unknown() {
         assert!(hint.contains(&format!("+{name}")), "{hint}");
         assert!(!ended.stdout.contains("s3same"), "{ended:?}");
     }
-    // The fsync policy matters only without a restart guard, and only if there is a file to sync.
+    // Forbid `CONFIG`, so that `doctor` cannot read the fsync policy. That needs no diagnostic
+    // here: the policy matters only if there is a file to sync, and no restart guard.
     let rules = all_but(&["-config"]);
     let server = RedisServer::builder().user("locker", "s3same", &rules).start();
     let url = server.url_as("locker");

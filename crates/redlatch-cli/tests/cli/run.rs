@@ -61,7 +61,7 @@ fn the_commands_code_is_passed_back() {
         let ended = run(&cluster.urls(), ["run", "job", "--", "sh", "-c", &script]);
         assert_eq!(ended.with_code(code).stderr, "");
     }
-    // Termination by a signal is reported as shells report it.
+    // If signal N terminates the command, the exit code is 128 + N, as in a shell.
     run(&cluster.urls(), ["run", "job", "--", "sh", "-c", "kill -KILL $$"]).with_code(137);
     run(&cluster.urls(), ["run", "job", "--", "sh", "-c", "kill -SEGV $$"]).with_code(139);
     assert!(is_free(&cluster, "job"));

@@ -61,7 +61,8 @@ fn a_standby_says_once_when_each_outage_begins_and_ends() {
     node.restart();
     expect("the nodes can be used again");
 
-    // Make the node run out of memory. An inspection of the lock would not reveal this outage.
+    // Make the node run out of memory. Only an acquire fails in this kind of outage; an inspection
+    // of the lock would not reveal it.
     node.command(&["CONFIG", "SET", "maxmemory", "1"]);
     node.command(&["DEL", "job"]);
     expect("OOM");

@@ -34,7 +34,7 @@ fn every_signal_is_passed_on_once() {
         running.wait_for(name);
     }
     running.signal(Signal::TERM);
-    // No signal was delivered twice, or the duplicate would precede TERM in the output.
+    // Check that no signal was delivered twice. A duplicate would appear before TERM in the output.
     let ended = running.end().with_code(3);
     assert_eq!(ended.stdout, "TERM\n");
     assert!(!ended.stderr.contains("redlatch:"), "{ended:?}");
@@ -125,6 +125,7 @@ fn a_signal_that_is_ignored_from_the_start_stays_so() {
     running.wait_for("started");
     running.signal(Signal::HUP);
     running.signal(Signal::TERM);
-    // If HUP were not ignored, it would have ended the command before TERM.
+    // Expect 143, the exit code for TERM. If HUP were not ignored, it would have ended the command
+    // first.
     running.end().with_code(143);
 }

@@ -51,7 +51,8 @@ fn control_c_reaches_the_command_once() {
         keyboard.write_all(key).expect("a key press");
         running.wait_for(name);
     }
-    // No key sends USR1 or TERM, so redlatch forwards these signals to the command.
+    // USR1 and TERM cannot come from a key press, so the terminal has not sent them to the command.
+    // Redlatch has to forward them.
     running.signal(Signal::USR1);
     running.wait_for("USR1");
     running.signal(Signal::TERM);
@@ -133,7 +134,7 @@ fn the_lock_is_held_for_workers_that_outlive_the_command() {
     assert!(is_free(&cluster, "job"));
 }
 
-/// Only Linux distinguishes a key press from `kill`.
+/// Only on Linux can redlatch tell whether a signal came from a key press or from `kill`.
 #[cfg(target_os = "linux")]
 mod origins {
     use std::fs::File;

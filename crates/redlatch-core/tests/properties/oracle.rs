@@ -8,7 +8,7 @@ use redlatch_core::{
 
 use crate::story::{MILLI, Setup};
 
-/// Returns an error with this message if `right` is false.
+/// Returns from the function with this error message unless the condition holds.
 macro_rules! ensure {
     ($right:expr, $($wrong:tt)+) => {
         if !$right {
@@ -42,20 +42,22 @@ pub(crate) struct Oracle {
     position: Option<QueuePosition>,
     /// The nonce of the current `acquire`.
     nonce: [u8; 16],
-    /// For each node: the nonce that the lock has queued there and not yet withdrawn.
+    /// For each node, the nonce with which the lock is in that node's queue. `None` if the lock has
+    /// not joined the queue, or has left it.
     queued: [Option<[u8; 16]>; MAX_NODES],
     /// The nodes that have sent a notification since the latest attempt began.
     notified: [bool; MAX_NODES],
     /// The wait between two attempts.
     wait: Option<Wait>,
-    /// The driver has just subscribed to a majority, which immediately ends a wait in the queues.
+    /// Whether the driver has just subscribed to a majority of the nodes. If the lock is waiting in
+    /// the queues, that makes it retry immediately.
     listening: bool,
     listens_to: NodeSet,
-    /// The latest attempt began before it was due.
+    /// Whether the latest attempt began before it was due.
     is_early: bool,
-    /// The latest attempt began after notifications from a majority.
+    /// Whether a majority of the nodes had notified the lock when the latest attempt began.
     was_notified: bool,
-    /// The driver has polled all of the lock's output after every input so far.
+    /// Whether the driver has polled all of the lock's output after every input so far.
     is_tidy: bool,
 }
 
@@ -64,12 +66,12 @@ pub(crate) struct Oracle {
 struct Wait {
     /// When the next attempt begins, unless the lock is notified.
     at: u64,
-    /// The next attempt may also begin from this time on, before `at`, in order to renew the queue
-    /// position before it expires.
+    /// When the lock may retry in order to renew its queue position before that expires. This can
+    /// be earlier than `at`.
     renews_at: u64,
-    /// The earliest time at which the attempt can be due, unless the lock is notified.
+    /// A lower bound on `at`. Only notifications can make the attempt due before this time.
     floor: u64,
-    /// The lock waits in the queues, and can be notified.
+    /// Whether the lock waits in the nodes' queues, so that it can be notified.
     queues: bool,
     notified: [bool; MAX_NODES],
 }
@@ -78,7 +80,7 @@ struct Wait {
 pub(crate) struct History {
     pub(crate) token: Token,
     fenced: bool,
-    /// The deadline of its acquire commands.
+    /// The deadline of this token's acquire commands.
     deadline: u64,
     nodes: [Node; MAX_NODES],
     extensions: usize,
@@ -88,9 +90,9 @@ pub(crate) struct History {
     before: Option<Extension>,
     /// The replies to each extension, however late (R22).
     rounds: Vec<[Ballot; MAX_NODES]>,
-    /// When its lease was granted.
+    /// When the lease with this token was granted, or `None` if it was not.
     granted: Option<u64>,
-    /// The token can never be valid (again).
+    /// Whether the token is finished: it is not valid now, and can never become valid.
     pub(crate) over: bool,
 }
 
@@ -99,31 +101,36 @@ struct Node {
     /// When the node was sent the acquire command.
     asked: Option<u64>,
     released: bool,
-    /// When the node's key expires, if the latest command that sets the key ran immediately.
+    /// When the key expires on this node, assuming that the node ran the latest key-setting command
+    /// without delay.
     lives_until: u64,
-    /// The node has replied that the token is not in its key, and has not been sent a command that
-    /// sets the key since.
+    /// Whether the node is known not to have the token. Set when the node replies so, and cleared
+    /// when it is sent another command that sets the key.
     freed: bool,
     said: Option<Vote>,
-    /// An upper bound on the time until which the node has promised to keep the key (R1). Counts
-    /// every acceptance that the node has ever sent.
+    /// A node that accepts a command promises to keep the key until some time (R1). This is an
+    /// upper bound on that time: it counts every acceptance that the node has ever sent.
     promised_at_most: u64,
-    /// A lower bound on the same time. Counts only the replies that the lock is required to count:
-    /// before the grant, that is the node's first acceptance or rejection (R7).
+    /// A lower bound on the time until which the node has promised to keep the key. It counts only
+    /// the replies that the lock must count. Before the grant, that is only the node's first
+    /// acceptance or rejection (R7).
     promised_at_least: u64,
-    /// When the node rejected an extension. Commands sent earlier no longer promise anything (R10).
+    /// When the node rejected an extension. Its acceptances of commands that were sent before this
+    /// time no longer count as promises (R10).
     rejected_at: u64,
     /// The fences that the node reported with the token in its key.
     reports: Vec<Fence>,
-    /// The largest fence in the replies that the lock is required to count. Of several replies to
-    /// the acquire command, that is only the first acceptance or rejection.
+    /// The largest fence that the node has reported, counting only the replies that the lock must
+    /// count. If the node replies to the acquire several times, only its first acceptance or
+    /// rejection counts.
     number: u64,
-    /// The node replied to a seal that the token is not in its key.
+    /// Whether the node has rejected a seal, because its key no longer has the token.
     gone: bool,
-    /// The node was sent a repair. From then on, the oracle checks only bounds for this node (R22).
+    /// Whether the node was sent a repair. For such a node, the oracle checks only bounds instead
+    /// of exact values (R22).
     was_repaired: bool,
     is_on_probation: bool,
-    /// The node has replied that it has the token, since its latest repair.
+    /// Whether the node has confirmed that it has the token since it was last repaired.
     has_shown_token: bool,
 }
 
@@ -133,7 +140,8 @@ struct Ballot {
     /// This field and the next are the node's state when the extension began.
     was_on_probation: bool,
     had_shown_token: bool,
-    /// The promise, if the node has accepted.
+    /// Until when the node has promised to keep the key. `None` unless it has accepted the
+    /// extension.
     promise: Option<u64>,
     is_rejected: bool,
 }
@@ -146,8 +154,8 @@ struct Extension {
     said: [Option<Vote>; MAX_NODES],
 }
 
-/// A node's vote on a command: its first acceptance or rejection, or `Unknown` if its replies
-/// include neither (R7).
+/// A node's vote on a command. Its first acceptance or rejection decides; the vote is `Unknown` if
+/// it has sent only other replies (R7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Vote {
     Accepted,
@@ -170,8 +178,9 @@ impl Oracle {
         self.tokens.len() - self.acquire.map_or(0, |(_, first)| first)
     }
 
-    /// Returns the maximum number of attempts. This includes the free attempts, which follow a
-    /// split vote or the client's subscription to notifications (R13).
+    /// Returns the maximum number of attempts. This includes the extra attempts that do not count
+    /// towards `max_attempts`: those after a split vote, or after the client has subscribed to
+    /// notifications (R13).
     fn max_tries(&self) -> usize {
         const FREE: usize = 8;
         match (self.setup.max_attempts, self.setup.wait) {
@@ -198,7 +207,8 @@ impl Oracle {
         self.is_tidy = false;
     }
 
-    /// Returns `true` if the next attempt is due, so that it begins before an input at `now`.
+    /// Returns `true` if the next attempt is due at `now`. The lock starts a due attempt before it
+    /// handles any input.
     pub(crate) fn is_due(&self, now: u64) -> bool {
         self.wait.as_ref().is_some_and(|wait| now >= wait.at)
     }
@@ -227,8 +237,10 @@ impl Oracle {
         self.listening
     }
 
-    /// Checks the start of a retry: it is due, or the driver has just subscribed, or a majority has
-    /// notified the lock. Notifications never trigger two consecutive attempts (R18).
+    /// Checks that a retry was allowed to start (R18). It must be due, or the driver must have just
+    /// subscribed, or a majority must have notified the lock.
+    ///
+    /// Notifications must not make two attempts in a row start early.
     fn attempt_began(&mut self, now: u64) -> Check {
         let calls = count(&self.notified);
         self.notified = [false; MAX_NODES];
@@ -267,7 +279,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Records an adopted lease. A majority has promised it, but which majority is unknown.
+    /// Records an adopted lease. A majority of the nodes has promised to keep its key, but the
+    /// oracle does not know which nodes.
     pub(crate) fn adopted(&mut self, now: u64, lease: &Lease) {
         let mut history = History::new(lease.token, lease.fence.is_some(), 0);
         for node in &mut history.nodes[..self.setup.nodes] {
@@ -395,8 +408,9 @@ impl Oracle {
                 }
                 let leaves = self.tokens.iter().any(|history| undoes(&token, &history.token));
                 let Some(history) = self.of(&token) else {
-                    // Accept a token that was never seen only in a release that leaves the queue: a
-                    // queued waiter can abandon its next attempt before that attempt begins.
+                    // The token has never been used in an acquire. Allow that only in a release
+                    // that leaves the queue: a queued waiter can abandon its next attempt before
+                    // that attempt begins.
                     ensure!(leaves && position.is_none(), "{command:?} has a token from nowhere");
                     return Ok(());
                 };
@@ -616,7 +630,8 @@ impl Oracle {
         match event {
             Event::Granted(told) => {
                 self.wait = None;
-                // A grant that is reported late may be stale, but its token must be a known token.
+                // If the driver polls the event late, the lease in it may be outdated. But its
+                // token must be one that the lock has used.
                 ensure!(self.tokens.iter().any(|history| history.token == told.token), "{event:?}");
                 ensure!(!tidy || lease == Some(*told), "{event:?}, but {lease:?} is held");
             }
@@ -676,8 +691,10 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks that no token is left on any node, judging by replies and expiry (R12). Applies when
-    /// the lock is idle, if the driver polls all output after each input.
+    /// Checks that no node can still have one of the lock's tokens (R12). Each node must have
+    /// confirmed that, or its key must have expired.
+    ///
+    /// Applies when the lock is idle, if the driver polls all output after each input.
     pub(crate) fn check_idle(&self, now: u64) -> Check {
         for history in &self.tokens {
             let left = |node: &Node| node.asked.is_some() && !node.freed && now < node.lives_until;
@@ -733,8 +750,10 @@ impl Node {
         self.freed = false;
     }
 
-    /// Ends the node's probation if it had shown the token before this extension began, and has
-    /// accepted the extension (R22). Call this only for an extension that a majority accepted.
+    /// Ends the node's probation if `ballot` qualifies (R22). The node must have confirmed that it
+    /// has the token before the extension began, and must have accepted the extension.
+    ///
+    /// Call this only for an extension that a majority accepted.
     fn pass(&mut self, ballot: Ballot) {
         if let (true, true, Some(promise)) =
             (ballot.was_on_probation, ballot.had_shown_token, ballot.promise)
@@ -772,7 +791,8 @@ const fn said(reply: &Reply) -> Vote {
     }
 }
 
-/// Records a vote, unless the node has already cast a definite vote. Returns whether it counts.
+/// Stores the vote `says` in `position`, unless the node has already accepted or rejected. Returns
+/// `true` if the vote was stored.
 fn vote(position: &mut Option<Vote>, says: Vote) -> bool {
     let counts = matches!(position, None | Some(Vote::Unknown));
     if counts {
@@ -781,13 +801,14 @@ fn vote(position: &mut Option<Vote>, says: Vote) -> bool {
     counts
 }
 
-/// Returns `true` if a release of `token` deletes a key that holds `held`: the same attempt or an
-/// earlier attempt with the same nonce.
+/// Returns `true` if a release of `token` deletes a key that holds `held`. The nonces must be
+/// equal, and `held` must be from the same attempt or an earlier one.
 pub(crate) fn undoes(token: &Token, held: &Token) -> bool {
     token.nonce() == held.nonce() && held.attempt() <= token.attempt()
 }
 
-/// Returns the latest time seen, in nanoseconds. It never goes backwards (R17).
+/// Returns the later of `seen` and `now`, in nanoseconds, because the lock's time never goes
+/// backwards (R17).
 pub(crate) fn latest(seen: u64, now: Instant) -> u64 {
     seen.max(now.as_nanos())
 }

@@ -60,7 +60,7 @@ pub(crate) struct Run {
     /// The most recent clock reading. It is less than `now` if the clock has gone backwards.
     clock: Instant,
     acquires: u8,
-    /// The driver has polled all of the lock's output after every input so far.
+    /// Whether the driver has polled all of the lock's output after every input so far.
     tidy: bool,
     transcript: Vec<Line>,
 }
@@ -104,8 +104,9 @@ impl Run {
         run
     }
 
-    /// Handles the output that adopting a lease may cause, as after any other input. An adopted
-    /// lease may be lost immediately, and then its releases are due.
+    /// If the story begins by adopting a lease, handles the resulting output as after any other
+    /// input. There can be output: an expired lease is lost immediately, which makes its releases
+    /// due.
     fn take_over(&mut self, story: &Story) -> Check {
         if self.setup.adopted.is_none() {
             return Ok(());
@@ -173,7 +174,8 @@ impl Run {
         }
     }
 
-    /// Delivers a notification, which is equivalent to a timeout unless the lock waits (R18).
+    /// Delivers a notification. First checks that it affects the lease no differently than a
+    /// timeout would, and that a notification from an unknown node is ignored (R18).
     fn call(&mut self, now: Instant, node: usize, drain: Drain) -> Check {
         let Some(node) = NodeId::new(node) else { return Ok(()) };
         let mut as_if_none = self.lock;
@@ -248,8 +250,8 @@ impl Run {
         self.input(now, input, drain)
     }
 
-    /// Returns a command with this lock's latest token, addressed to a node that this lock does not
-    /// have. Gets the command from a second lock with the maximum number of nodes.
+    /// Builds a command for a node that this lock does not have, with this lock's latest token. The
+    /// command comes from a second lock, which has `MAX_NODES` nodes.
     fn unknown_node_command(&self, which: u8) -> Option<Command> {
         let config = self.setup.config_of(MAX_NODES).ok()?;
         let token = self.oracle.tokens.last()?.token;
@@ -321,8 +323,8 @@ impl Run {
         Ok(())
     }
 
-    /// Applies `input` again to `fork`, a copy of the previous state, and checks that the result
-    /// and the new state are the same.
+    /// Checks that the lock is deterministic. `fork` is a copy of the lock from before `input`;
+    /// applying `input` to it must give the same result and the same state.
     fn check_repeatable(
         &self,
         mut fork: Lock,
@@ -441,7 +443,7 @@ fn apply(lock: &mut Lock, now: Instant, input: &Input) -> Result<(), WrongPhase>
 }
 
 fn pick<T>(from: &[T], which: usize) -> Option<&T> {
-    // Count from the newest, because recent commands matter most often.
+    // Count from the newest command, because recent commands are the most likely to matter.
     from.iter().rev().nth(which % from.len().max(1))
 }
 

@@ -43,9 +43,10 @@ pub(crate) struct Setup {
     pub(crate) max_hold: Option<u64>,
     /// The reading of the clock when the story begins.
     pub(crate) origin: u64,
-    /// If set, the story starts by adopting a lease with this validity.
+    /// If set, the story starts by adopting a lease that is valid for this long.
     pub(crate) adopted: Option<u64>,
-    /// The lock's queue position (since when it waits), if it has one.
+    /// The lock's queue position, which is the time since which it has been waiting. `None` if it
+    /// does not queue.
     pub(crate) position: Option<u64>,
 }
 
@@ -125,12 +126,12 @@ pub(crate) enum Drain {
     Everything,
     /// The driver polls only this many commands, and then sleeps.
     Commands(u8),
-    /// A majority of the commands, just enough for a grant.
+    /// The driver polls the commands for a majority of the nodes, which is just enough for a grant.
     Majority,
 }
 
-/// The change of the clock before an input. Time scales vary widely, so a change can be relative to
-/// the lock's validity or deadlines.
+/// How the clock moves before an input. Ttls vary widely between stories, so a move can be relative
+/// to the lock's validity or to one of its deadlines.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum When {
     Now,
@@ -157,7 +158,7 @@ pub(crate) enum What {
     Extend,
     Release,
     Timeout,
-    /// The driver sets the lock's queue position, or `None` for polling.
+    /// The driver sets the lock's queue position. With `None`, the lock polls instead of queuing.
     QueuePosition {
         since: Option<u64>,
     },

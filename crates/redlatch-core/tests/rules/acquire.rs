@@ -26,7 +26,7 @@ fn a_reply_to_a_repeated_command_counts_from_the_first_sending() {
     assert_eq!(rig.lock.lease().unwrap().valid_until, ms(VALIDITY));
 }
 
-/// R1: the margin is ⌈ttl · 1 %⌉ + 2 ms.
+/// R1: the drift margin is ⌈ttl · 1 %⌉ + 2 ms.
 #[test]
 fn drift_is_taken_off_and_rounded_up() {
     assert_eq!(config(3).validity(), millis(1_000 - 10 - 2));
@@ -129,7 +129,7 @@ fn every_way_out_of_acquiring_releases() {
     }
 }
 
-/// R4: a command that was never handed out left nothing behind.
+/// R4: a node needs no release if the driver never polled its acquire command.
 #[test]
 fn a_node_that_was_never_asked_is_not_asked_to_release() {
     let mut lock = Lock::new(config(5));
@@ -172,7 +172,8 @@ fn a_failed_attempt_names_its_cause_and_the_first_answer_of_each_node() {
         (&[(0, NO), (0, NO), (0, NO), (0, NO), (0, NO), (1, NO)], contended(None)),
         (&[(0, NO), (0, YES), (1, NO)], contended(None)),
         (&[(0, NO), (0, UNKNOWN), (1, NO)], contended(None)),
-        // R16: a quarantine counts as unknown, until the first of the nodes votes again.
+        // R16: a quarantined node counts as unknown. The cause reports the shortest remaining
+        // quarantine.
         (&[(0, YES), (1, quarantined(700)), (2, quarantined(400))], closed(400)),
         (&[(0, UNKNOWN), (1, quarantined(700))], closed(700)),
         // R16: the cause is `Contended` if the nodes that rejected the acquire are the reason why
@@ -333,7 +334,7 @@ fn an_early_timeout_changes_nothing() {
     }
 }
 
-/// R9, on each kind of command.
+/// R9: checks the deadline of each kind of command.
 #[test]
 fn every_kind_of_command_has_the_node_timeout() {
     let config = config(2).with_node_timeout(millis(70)).unwrap();

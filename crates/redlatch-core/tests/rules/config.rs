@@ -1,4 +1,5 @@
-//! The configuration of a lock: every value that exists is legal, and an error says what to do.
+//! The configuration of a lock. Invalid values cannot be constructed, and each error says what to
+//! do.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use redlatch_core::{Config, ConfigError, Drift, Event, Instant, Quorum, Ttl};
 
 use crate::support::*;
 
-/// R2: with any configuration that exists, a lock can be granted.
+/// R2: every configuration that can be constructed allows a lock to be granted.
 #[test]
 fn every_configuration_allows_a_grant() {
     for ttl in [4, 5, 10, 100, 1_000, 86_400_000] {
@@ -38,7 +39,8 @@ fn a_ttl_that_drift_eats_up_is_rejected() {
     assert!(matches!(error, ConfigError::TtlTooShort { .. }), "checked in any order");
 }
 
-/// R9: a node needs time to reply; by default a tenth of the ttl, from 50 ms to 500 ms.
+/// R9: the node timeout must not be zero. It defaults to a tenth of the ttl, clamped to between
+/// 50 ms and 500 ms.
 #[test]
 fn a_node_has_time_to_answer() {
     let error = config(3).with_node_timeout(Duration::ZERO).unwrap_err();
@@ -50,7 +52,7 @@ fn a_node_has_time_to_answer() {
     }
 }
 
-/// R8: from 1 to 16 nodes.
+/// R8: a quorum must have 1 to 16 nodes.
 #[test]
 fn a_number_of_nodes_that_cannot_vote_is_rejected() {
     for nodes in [0, 17, usize::MAX] {

@@ -12,7 +12,8 @@ fn fenced(nodes: usize) -> Rig {
     rig
 }
 
-/// Two of three nodes have replied with 100 and 105, so node 0 is being sealed.
+/// Returns a lock whose seal is in flight. Of three nodes, node 0 has replied with fence 100 and
+/// node 1 with 105, so the lock is raising node 0's fence to 105.
 fn sealing() -> Rig {
     let mut rig = fenced(3);
     rig.reply_in_order(&[yes(100), yes(105)]);
@@ -101,15 +102,15 @@ fn only_nodes_that_hold_the_token_are_sealed() {
     let mut rig = fenced(5);
     rig.reply_in_order(&[rejected_at(300), yes(105), yes(100), yes(105)]);
     assert_seals(&mut rig, 105, [2]);
-    // A node that replies later with a lower fence is sealed as well. The higher fence in a
-    // rejection is ignored.
+    // Node 4 replies late with a lower fence, so it is sealed too. The seal is still for 105: node
+    // 0 reported 300, but a fence in a rejection is ignored.
     rig.answer(4, yes(101));
     assert_seals(&mut rig, 105, [4]);
     rig.answer(4, yes(105));
     assert_eq!(rig.granted().fence, Fence::new(105));
 }
 
-/// R15: the target fence also rises if the higher fence is in a late reply.
+/// R15: if a late reply has a higher fence, the lock seals the nodes to that fence instead.
 #[test]
 fn a_late_larger_number_raises_the_mark() {
     let mut rig = fenced(5);
@@ -121,8 +122,8 @@ fn a_late_larger_number_raises_the_mark() {
     assert_eq!(rig.granted().fence, Fence::new(110));
 }
 
-/// R15: a node that accepts a seal counts for that seal's fence, even if the lock has since raised
-/// its target fence.
+/// R15: the lock may move on to a higher fence while a seal is in flight. A node that accepts the
+/// old seal still counts for the old seal's fence.
 #[test]
 fn an_answer_to_an_earlier_mark_counts_for_that_mark() {
     let mut rig = sealing();
@@ -133,8 +134,8 @@ fn an_answer_to_an_earlier_mark_counts_for_that_mark() {
     assert_eq!(rig.granted().fence, Fence::new(105), "registered on 0 and 1");
 }
 
-/// R15, R7: after the target fence is raised, an `Unknown` reply to the old seal does not count as
-/// the reply to the new seal.
+/// R15, R7: the lock has moved on to a higher fence, and sent a new seal. An `Unknown` reply to the
+/// old seal must not count as the reply to the new one.
 #[test]
 fn an_old_unknown_does_not_answer_a_newer_seal() {
     let mut rig = sealing();
@@ -247,8 +248,8 @@ fn rejected_at(fence: u64) -> Reply {
     Reply::Rejected { remaining: None, fence: Fence::new(fence) }
 }
 
-/// R15: a retry proposes more than every fence in the replies. With a lower proposal, the nodes
-/// would reply with different fences again.
+/// R15: a retry proposes a fence above every fence that the nodes have reported. With a lower
+/// proposal, the nodes would reply with different fences again.
 #[test]
 fn the_next_attempt_proposes_more_than_any_number_heard() {
     let soon = 1;
@@ -267,7 +268,7 @@ fn no_proposal_grows_beyond_2_to_the_52() {
     assert_eq!(next_proposal(5, &[rejected_at(Fence::MAX), NO], 1), max);
 }
 
-/// R15: the fences seen in replies apply to one acquire call only.
+/// R15: a new acquire call ignores the fences that were reported to the previous call.
 #[test]
 fn a_new_acquire_proposes_what_it_was_given() {
     let mut rig = fenced(1);

@@ -24,7 +24,8 @@ fn missed() -> (Rig, Vec<Command>) {
     (rig, round)
 }
 
-/// R1: a reply after the grant is a promise as well, which an extension can build on.
+/// R1: an acceptance that arrives after the grant still counts as that node's promise to keep the
+/// key. A later extension can build on that promise.
 #[test]
 fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     let mut rig = Rig::acquiring(config(3));
@@ -32,7 +33,8 @@ fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     rig.next_lease();
     rig.at(50).answer(2, YES);
     assert_eq!(valid_until(&rig), ms(VALIDITY), "the second largest of three equal promises");
-    // Two of the three old promises back the lease. Extending it takes two new promises, not one.
+    // All three nodes have now promised, and the lease lasts as long as two promises do. So one new
+    // promise does not extend it; that takes two.
     rig.at(200).extend().unwrap();
     rig.answer(0, YES);
     assert_eq!(valid_until(&rig), ms(VALIDITY));
@@ -40,7 +42,8 @@ fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     assert_eq!(rig.next_lease().valid_until, ms(200 + VALIDITY));
 }
 
-/// R1: an acceptance after its command's deadline is a promise too, although it is not a vote.
+/// R1: an acceptance that misses its command's deadline is not a vote. It still counts as the
+/// node's promise to keep the key.
 #[test]
 fn a_yes_after_its_deadline_is_still_a_promise() {
     let (mut rig, round) = missed();
@@ -131,8 +134,8 @@ fn a_tied_extension_is_a_miss() {
     }
 }
 
-/// R8: a round ends at its deadline even if the driver did not poll all commands of the attempt
-/// before the majority replied.
+/// R8: the lock is granted before the driver has polled the acquires for all nodes. A later
+/// extension must still be decided at its deadline.
 #[test]
 fn an_extension_is_decided_at_its_deadline_if_some_nodes_were_never_asked() {
     let mut lock = Lock::new(config(5));
@@ -181,8 +184,8 @@ fn a_lock_that_a_majority_rejects_is_lost_at_that_moment() {
     }
 }
 
-/// R1, R10: once a node has rejected an extension, its acceptance of an earlier command is not a
-/// promise. Its acceptance of a later command is.
+/// R1, R10: once a node has rejected an extension, its acceptance of an earlier command no longer
+/// counts as a promise to keep the key. Its acceptance of a later command does count.
 #[test]
 fn a_yes_from_before_a_rejection_is_no_promise() {
     let (mut rig, first) = missed();
@@ -201,7 +204,8 @@ fn a_yes_from_before_a_rejection_is_no_promise() {
     assert_eq!(rig.next_lease().valid_until, ms(300 + VALIDITY));
 }
 
-/// R10: the extension is retried automatically, even without renewal, and each miss is reported.
+/// R10: a failed extension is retried automatically, even without renewal, and each failure is
+/// reported.
 #[test]
 fn an_extension_that_missed_is_tried_again_until_it_succeeds() {
     let mut rig = Rig::extending(config(3), 200);
@@ -223,7 +227,8 @@ fn an_extension_that_missed_is_tried_again_until_it_succeeds() {
     assert_eq!(rig.lock.poll_timeout(), Some(valid_until(&rig)), "asked for once, extended once");
 }
 
-/// R10, R11: retries get more frequent as the deadline nears, are bounded, and end in the loss.
+/// R10, R11: a failing extension is retried more often as the lease nears its end. The number of
+/// retries is bounded, and finally the lock is lost.
 #[test]
 fn an_extension_that_always_misses_is_tried_until_the_loss() {
     let mut rig = Rig::extending(config(3), 200);
@@ -336,7 +341,8 @@ fn an_extension_never_revives_a_lost_lease() {
     assert!(!rig.lock.is_valid(ms(VALIDITY - 1)), "not even for an earlier now");
 }
 
-/// R11: validity is computed, never stored. Here no input has advanced the state machine's time.
+/// R11: `is_valid` computes its result from the time that it is given. So it notices the expiry
+/// even though no input has advanced the lock's own time.
 #[test]
 fn validity_needs_no_timer() {
     let rig = Rig::held(config(3));
@@ -370,7 +376,7 @@ fn nothing_is_renewed_that_was_not_asked_to_be() {
     assert!(rig.commands().iter().all(|command| released(command).is_some()));
 }
 
-/// R14: two thirds of the validity are left for retries.
+/// R14: renewal starts after a third of the validity, which leaves two thirds for retries.
 #[test]
 fn renewal_starts_early_enough_for_several_tries() {
     let mut rig = Rig::held(renewed(3, 3_600_000));
@@ -421,7 +427,7 @@ fn a_lease_that_reaches_the_longest_hold_is_not_renewed() {
     }
 }
 
-/// R14: the limit also applies to an extension that the application requests.
+/// R14: `max_hold` also limits an extension that the application requests.
 #[test]
 fn an_extension_does_not_reach_beyond_the_longest_hold() {
     let mut rig = Rig::extending(renewed(1, 1_200), 900);
@@ -510,7 +516,7 @@ fn an_adopted_lease_ends_like_any_other() {
     assert_eq!(rig.lost().1, Loss::MaxHold);
 }
 
-/// R3: the new holder's tokens come after the token that it adopted.
+/// R3: after an adoption, the lock's attempt numbers continue from the adopted token's number.
 #[test]
 fn an_acquire_after_an_adoption_has_a_token_of_its_own() {
     let mut rig = Rig::of(Lock::adopt(config(1), ms(0), &handed_over()), ms(0));

@@ -1,5 +1,5 @@
-//! Replies that arrive after their attempt was abandoned. In every phase, they cause one more
-//! release (R6).
+//! Acceptances that arrive after their attempt was abandoned. Whatever phase the lock is in by
+//! then, it sends that node one more release (R6).
 
 use redlatch_core::{Command, Config, Event, Op, Released, Reply};
 
@@ -19,7 +19,8 @@ fn lost_but_for_node_2(config: Config) -> (Rig, Command) {
     (rig, late)
 }
 
-/// Asserts that this reply of node 2 causes one release of the first attempt there, and no more.
+/// Delivers node 2's `reply` to the command `late`. Asserts that the lock sends exactly one release
+/// to node 2, with the first attempt's token.
 #[track_caller]
 fn assert_one_more_release(rig: &mut Rig, late: &Command, reply: Reply) {
     rig.commands();
@@ -49,7 +50,8 @@ fn a_late_yes_is_released_while_waiting_and_while_releasing() {
     let stories: [(Config, Step, u64); _] = [
         (retrying(), |rig| rig.answer(2, NO), 20),
         (config(3).with_retry(attempts_every(2, 800)), |rig| rig.answer(2, NO), 500),
-        // The node has a release in flight, which the acquire may have overtaken.
+        // In these rows, node 2 has not replied to its first release. That release may have run
+        // before the acquire, so another one is needed.
         (retrying(), |_| {}, 20),
         (config(3), |_| {}, 40),
         (retrying(), lose_again, 50),
@@ -151,7 +153,8 @@ fn a_late_yes_after_a_loss_is_released_and_revives_nothing() {
     assert!(!rig.is_valid());
 }
 
-/// R6: however late an acquire's reply is, its key may live for a whole ttl after that reply.
+/// R6: the key may live for a whole ttl after the acquire's reply, however late that reply is. So
+/// the release is retried for that long.
 #[test]
 fn a_late_yes_is_worth_a_release_for_a_whole_ttl() {
     let (mut rig, late) = lost_but_for_node_2(config(3));

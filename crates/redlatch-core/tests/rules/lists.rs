@@ -33,8 +33,8 @@ impl Client {
         client
     }
 
-    /// Returns a client whose first acquire is over. `nodes` have rejected it because of a holder
-    /// with the node list `other`.
+    /// Returns a client whose first acquire is over. The given `nodes` have rejected it, and
+    /// reported a holder whose node list is `other`. The remaining nodes have accepted it.
     fn having_seen(other: &str, nodes: &[usize]) -> Self {
         let mut client = Self::acquiring(list("a b c"));
         for node in 0..3 {
@@ -78,7 +78,7 @@ impl Client {
         self.drain();
     }
 
-    /// Returns when the lock is granted if a and b accept at `at`, and c hangs.
+    /// Lets nodes a and b accept at `at` ms while node c hangs. Returns when the lock is granted.
     fn granted_without_c(&mut self, at: u64) -> Instant {
         self.now = ms(at);
         self.accept(0);
@@ -105,7 +105,7 @@ fn list(addresses: &str) -> NodeList {
     NodeList::new(quorum, addresses.split(' ').map(str::as_bytes))
 }
 
-/// The first four bytes of a token of a client with these addresses.
+/// Returns the digest of a node list. A client puts it in the first four bytes of its tokens.
 fn digest(addresses: &str) -> u32 {
     let mut head = [0x42; 4];
     list(addresses).mark(&mut head);
@@ -133,7 +133,9 @@ fn only_a_holder_whose_majorities_may_miss_ours_fails_an_attempt_that_has_a_majo
         (list("a b c"), "c d e", false),
         (list("a b c"), "c", false),
         (list("a b c"), "c b a", true),
-        // Tokens without a digest, and clients that do not check node lists.
+        // In the remaining rows, the lists cannot be compared, so the lock is granted. A double
+        // space stands for a missing address, which leaves the list without a digest: first the
+        // holder's, then ours. In the last row, our client does not check node lists.
         (list("a b c"), "c  e", true),
         (list("a  c"), "c d e", true),
         (unchecked, "c d e", true),

@@ -1,5 +1,5 @@
-//! Every rule of the protocol, by name: the tests of R1 to R22, by life cycle, through the public
-//! API. The stories in `tests/transcripts` are not repeated here.
+//! Tests the protocol's rules, R1 to R22, through the public API. The modules follow the life cycle
+//! of a lock. The stories in `tests/transcripts` are not repeated here.
 
 mod acquire;
 mod config;

@@ -11,8 +11,11 @@ use crate::support::*;
 
 const BEHIND: Standing = Standing::Behind { ahead: 0, remaining: None };
 
-/// Returns a session whose first attempt was rejected by two nodes with these clocks, and the
-/// session's releases.
+/// Returns a session whose first attempt was rejected by two nodes, its node list, and the releases
+/// that it then sent.
+///
+/// `own_millis` is the client's wall clock, and `clocks` are the two nodes' wall clocks (`None` if
+/// a node reports no time).
 fn rejected(own_millis: u64, clocks: [Option<u64>; 2]) -> (Session, NodeList, Vec<Command>) {
     let config = config(3).with_retry(Retry::within(millis(10_000)));
     let (mut session, mut list) = (Session::new(config), NodeList::unchecked(config.quorum()));
@@ -20,7 +23,7 @@ fn rejected(own_millis: u64, clocks: [Option<u64>; 2]) -> (Session, NodeList, Ve
     session.acquire_on(ms(0), &list, Rig::NONCE, proposal).expect("a new session is idle");
     for (command, clock) in drain(&mut session).into_iter().zip(clocks) {
         let mut hints = Hints::default();
-        // The node reads its clock half-way through the round trip.
+        // Add 5 ms: the node reads its clock half-way through the 10 ms round trip.
         hints.node_millis = clock.map(|clock| clock + 5);
         session.handle_answer(ms(10), &mut list, command.id, no(900), hints);
     }
@@ -57,8 +60,8 @@ fn a_poller_joins_all_queues_at_the_median_of_three_clocks() {
 fn a_slow_answer_does_not_move_a_waiter_but_a_clock_that_was_set_does() {
     const NOW: u64 = 1_790_000_000_000;
     let config = config(3).with_retry(Retry::within(millis(10_000)));
-    // A call begins 20 ms after the first. Columns: the nodes' time in their replies, when the
-    // replies arrive, and the expected position.
+    // A second call begins 20 ms after the first. Columns: the time that the nodes report, when
+    // their replies arrive, and the expected queue position.
     for (answered, arrived, since) in [
         (NOW + 21, 60, NOW + 20),
         (NOW + 59, 60, NOW + 20),
@@ -83,7 +86,7 @@ fn the_answer_to_a_peek_decides_what_a_poller_sends_next() {
     for (standing, expected) in [
         (BEHIND, &[Some(Waiting::Peeks)][..]),
         (Standing::Join, &[Some(Waiting::Polls(6_000)); 3]),
-        // An attempt.
+        // When it is the poller's turn, it sends acquires, which have no `Waiting`.
         (Standing::Turn, &[None; 3]),
     ] {
         let (mut session, mut list, mut commands) = rejected(1_790_000_000_000, [None; 2]);

@@ -12,7 +12,8 @@ const SINCE: QueuePosition = QueuePosition::since_millis(1_700_000_000_000);
 const MIN_DELAY: Duration = millis(300);
 const MAX_DELAY: Duration = millis(800);
 
-/// An idle lock on `nodes` nodes that waits in their queues.
+/// Returns an idle lock on `nodes` nodes. It has a queue position, so it joins the queues if it is
+/// rejected.
 fn queuing(nodes: usize, retry: Retry) -> Rig {
     let mut rig = Rig::new(config(nodes).with_retry(retry.with_delays(MIN_DELAY, MAX_DELAY)));
     rig.lock.set_queue_position(Some(SINCE));
@@ -35,8 +36,9 @@ fn waiting(nodes: usize) -> Rig {
     rig
 }
 
-/// Summarizes `commands` by attempt as acquire, queue (a release with a position) or leave (a
-/// release without a position).
+/// Summarizes `commands` as pairs of a kind and an attempt number, without consecutive duplicates.
+/// The kinds are "acquire", "queue" (a release with a queue position) and "leave" (a release
+/// without one).
 fn told(commands: &[Command]) -> Vec<(&'static str, u32)> {
     let mut told: Vec<_> = commands
         .iter()
@@ -51,8 +53,8 @@ fn told(commands: &[Command]) -> Vec<(&'static str, u32)> {
     told
 }
 
-/// R18, R4: a failed attempt sends a release to every node anyway, so these releases carry the
-/// queue position.
+/// R18, R4: a waiter needs no extra command to join the queues. A failed attempt sends a release to
+/// every node anyway, and those releases carry the queue position.
 #[test]
 fn a_lost_attempt_takes_its_place_in_every_queue() {
     let mut rig = acquiring(3, attempts(2));
@@ -133,7 +135,7 @@ fn a_waiter_that_a_minority_notifies_tries_soon() {
     assert!(soon.contains(&rig.lock.poll_timeout().unwrap()), "notified before it was queued");
 }
 
-/// R18: a driver that does not receive a node's notifications is not put into its queue.
+/// R18: a lock joins a node's queue only if its driver receives that node's notifications.
 #[test]
 fn a_waiter_queues_only_where_it_is_notified() {
     let mut rig = queuing(3, attempts(2));
@@ -158,8 +160,8 @@ fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     assert_eq!(rig.commands(), [], "one node of three");
     rig.listen_to([0, 2]);
     assert_eq!(told(&rig.commands()), [("acquire", 2)]);
-    // Subscribing does not count as a notification. So if the attempt fails, like any other
-    // attempt, notifications still trigger the next one.
+    // The attempt that follows a subscription does not count as triggered by notifications. So if
+    // it fails, notifications can still trigger the next attempt.
     rig.answers(0..2, NO);
     let queues = rig.commands().into_iter().map(|release| told(&[release])[0].0);
     assert_eq!(queues.collect::<Vec<_>>(), ["queue", "leave", "queue"]);
@@ -247,7 +249,8 @@ fn calls_of_nodes_that_have_not_rejected_count_for_nothing() {
     assert!(rig.retrying().0 >= ms(305), "two rejected, and called");
 }
 
-/// R18: notifications can never keep a waiter spinning.
+/// R18: if an attempt that was triggered by notifications fails, the lock ignores notifications
+/// until its next attempt. So notifications can never keep a waiter spinning.
 #[test]
 fn whoever_was_called_for_nothing_is_deaf_for_one_wait() {
     let mut rig = waiting(3);
@@ -334,7 +337,7 @@ fn a_place_moves_no_limit() {
     rig.answers(0..3, YES);
     assert_eq!(rig.lock.poll_timeout(), Some(at), "an attempt after 400 ms would come too late");
 
-    // Notifications cause no attempts beyond the limit.
+    // Notifications cause no attempts beyond `max_attempts`.
     let mut rig = acquiring(3, attempts(2));
     rig.answers([0, 1], NO);
     rig.retrying();
@@ -346,14 +349,15 @@ fn a_place_moves_no_limit() {
     rig.notify(0..3);
     assert_eq!(rig.commands(), []);
 
-    // Nor do they cause an attempt after the wait.
+    // Notifications cause no attempt after the wait is over, either.
     late.commands();
     late.at(350).notify(0..2);
     assert!(matches!(late.failed().0, Cause::Contended { .. }));
     assert_eq!(told(&late.commands()), [("leave", 1)]);
 }
 
-/// R18: no reachable node reserves a key for a waiter that has left.
+/// R18: a waiter that stops waiting leaves every queue, so that no reachable node reserves a key
+/// for it.
 #[test]
 fn a_wait_that_ends_without_a_grant_leaves_every_queue() {
     let mut rig = waiting(5);
@@ -485,8 +489,9 @@ fn a_place_is_never_nothing() {
     assert!(QueuePosition::since_millis(5) < QueuePosition::since_millis(6));
 }
 
-/// R5, R18: two clients may each have the key on half of the responsive nodes. A client that waited
-/// for an unresponsive node would block its half in the meantime.
+/// R5, R18: two clients may each have the key on half of the responsive nodes. Such an attempt
+/// fails without waiting for an unresponsive node, because its keys would block the other client
+/// meanwhile.
 #[test]
 fn a_contended_attempt_does_not_wait_for_nodes_that_have_been_silent() {
     let mut rig = queuing(5, attempts(9));

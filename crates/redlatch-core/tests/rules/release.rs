@@ -76,7 +76,8 @@ fn a_majority_that_is_free_of_the_token_confirms_the_release() {
 fn each_node_has_one_vote_for_a_release() {
     let unconfirmed = Released::Unconfirmed { expires_at: ms(EXPIRY) };
     let stories: [(Replies<'_>, Released); _] = [
-        // R5: unknown never counts as released, and it ends the wait once no majority can confirm.
+        // R5: an unknown reply does not confirm a release. Once too few nodes are left to make a
+        // majority, the release ends as unconfirmed.
         (&[(0, YES), (1, UNKNOWN), (2, quarantined(30))], unconfirmed),
         // R7: unknown does not cancel a node's acceptance, or let the node vote twice.
         (&[(0, YES), (0, UNKNOWN), (1, YES)], Released::Confirmed),
@@ -165,8 +166,8 @@ fn an_answer_that_completes_the_majority_confirms_although_the_timer_is_due() {
     assert_eq!(rig.lock.poll_event(), Some(Event::Released(Released::Confirmed)));
 }
 
-/// R12: the expiry is computed from the latest extension that was sent, because a node may have run
-/// it.
+/// R12: the reported expiry is computed from the latest extension that was sent, even if that
+/// extension got no reply: a node may have run it.
 #[test]
 fn an_unconfirmed_release_names_when_the_last_key_expires() {
     let mut rig = Rig::extending(config(3), 300);
@@ -175,7 +176,7 @@ fn an_unconfirmed_release_names_when_the_last_key_expires() {
     assert_eq!(outcome(&mut rig), Released::Unconfirmed { expires_at: ms(300 + EXPIRY) });
 }
 
-/// R12: a ttl that is shorter than the node timeout bounds the retries.
+/// R12: if the ttl is shorter than the node timeout, the release stops when the key has expired.
 #[test]
 fn no_release_is_awaited_longer_than_the_key_lives() {
     let config = config(1).with_node_timeout(millis(5_000)).unwrap();
@@ -187,7 +188,7 @@ fn no_release_is_awaited_longer_than_the_key_lives() {
     assert!(rig.lock.is_idle());
 }
 
-/// R12: a release is possible once.
+/// R12: a lock can be released only once.
 #[test]
 fn only_what_is_held_or_being_acquired_is_released() {
     let mut rig = Rig::new(config(1));

@@ -89,7 +89,7 @@ fn there_is_no_sleep_after_the_last_try() {
     rig.failed();
     assert_eq!(rig.now(), ms(400));
 
-    // Likewise if the next try would begin when the wait is over.
+    // The lock also fails immediately if the next attempt would begin only after the wait is over.
     let mut rig = Rig::acquiring(config(1).with_retry(Retry::within(slow).with_delays(slow, slow)));
     rig.answer(0, NO);
     rig.failed();
@@ -152,7 +152,7 @@ fn a_grant_at_the_end_of_the_wait_is_none() {
     }
 }
 
-/// R13: a starved timer starts no attempt that the caller no longer waits for.
+/// R13: if the timer fires so late that the caller's wait is over, no further attempt starts.
 #[test]
 fn a_timer_that_fires_after_the_wait_begins_no_attempt() {
     let mut rig = Rig::acquiring(config(1).with_retry(Retry::within(millis(300))));
@@ -165,7 +165,8 @@ fn a_timer_that_fires_after_the_wait_begins_no_attempt() {
     assert!(rig.lock.is_idle());
 }
 
-/// R13: the ceiling doubles with every try, up to the longest delay.
+/// R13: each delay is random, up to a ceiling. The ceiling doubles with every attempt, up to the
+/// maximum delay.
 #[test]
 fn delays_are_a_random_share_of_a_growing_ceiling() {
     let retry = attempts(8).with_delays(millis(10), millis(160));
@@ -227,10 +228,12 @@ fn a_waiter_waits_until_a_majority_can_be_free() {
     assert!(earlier.len() > 150, "what is told is used, and shared out");
 }
 
-/// R13: a majority can be free at the q-th smallest of the times that the nodes reported.
+/// R13: `retry_after` is the earliest time at which a majority of q nodes can be free. That is the
+/// q-th smallest of the remaining ttls that the nodes reported.
 #[test]
 fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
-    // The nodes' replies in order, until the attempt fails; then the expected `retry_after`.
+    // Columns: the number of nodes, their replies in order until the attempt fails, and the
+    // expected `retry_after`.
     let rejected = |remaining| Reply::Rejected { remaining: Some(remaining), fence: None };
     let stories: [(usize, &[Reply], Option<u64>); _] = [
         (1, &[no(70)], Some(70)),
@@ -238,14 +241,15 @@ fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
         (1, &[rejected(Duration::from_nanos(2_000_001))], Some(3)),
         (3, &[no(70), no(30)], Some(70)),
         (5, &[no(90), no(30), no(60)], Some(90)),
-        // A key that this attempt got is free as soon as it is released.
+        // A node that accepted counts as free immediately, because the failed attempt releases its
+        // key.
         (3, &[YES, no(70), no(30)], Some(30)),
         (5, &[YES, YES, no(90), no(30), no(60)], Some(30)),
         (4, &[YES, no(20), no(80)], Some(80)),
         // A quarantined node reports a time as well.
         (5, &[quarantined(40), no(90), no(30)], Some(90)),
-        // A majority (such as two of three) has to report a time. A node that reports none may be
-        // free at any time, or never.
+        // There is no `retry_after` unless a majority (such as two of three) reports a time. A node
+        // that reports none may be free at any time, or never.
         (3, &[NO, no(30)], None),
         (5, &[UNKNOWN, no(90), no(30)], None),
     ];
@@ -282,7 +286,7 @@ fn delays_of_zero_still_undo_first() {
     assert_eq!(told, [None, Some(token(1)), None], "acquire, release, acquire");
 }
 
-/// R13: a max below the min counts as the min.
+/// R13: if the maximum delay is below the minimum delay, the minimum is used.
 #[test]
 fn delays_that_are_the_wrong_way_round_are_the_shortest() {
     let retry = attempts(2).with_delays(millis(50), millis(7));

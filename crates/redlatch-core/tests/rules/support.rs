@@ -67,7 +67,7 @@ pub(crate) const fn token(attempt: u32) -> Token {
     Token::new(Rig::NONCE, attempt)
 }
 
-/// The same reply of each of these nodes.
+/// Pairs each of `nodes` with the same `reply`.
 pub(crate) fn each(nodes: impl IntoIterator<Item = usize>, reply: Reply) -> Vec<(usize, Reply)> {
     nodes.into_iter().map(|node| (node, reply)).collect()
 }
@@ -77,7 +77,7 @@ pub(crate) fn yes(fence: u64) -> Reply {
     Reply::Accepted { fence: Fence::new(fence) }
 }
 
-/// Rejected, by a key that still lives for `remaining` ms.
+/// Returns a rejection that reports a remaining ttl of `remaining` ms.
 pub(crate) fn no(remaining: u64) -> Reply {
     Reply::Rejected { remaining: Some(millis(remaining)), fence: None }
 }
@@ -158,7 +158,7 @@ impl Rig {
         rig
     }
 
-    /// Moves the clock; the machine notices at the next input.
+    /// Sets the clock to `millis`. The lock sees the new time only with its next input.
     pub(crate) fn at(&mut self, millis: u64) -> &mut Self {
         self.now = ms(millis);
         self
@@ -217,7 +217,8 @@ impl Rig {
         }
     }
 
-    /// Delivers these replies, and asserts that only the last reply decides anything.
+    /// Delivers `replies` in order, and asserts that the lock's lease is unchanged and no event
+    /// occurs before the last one.
     #[track_caller]
     pub(crate) fn decide(&mut self, replies: Replies<'_>) {
         let before = (None, self.lock.lease());
@@ -235,7 +236,7 @@ impl Rig {
         }
     }
 
-    /// Notifications of these nodes are received from now on.
+    /// Tells the lock that the driver receives notifications from these nodes from now on.
     pub(crate) fn listen_to(&mut self, nodes: impl IntoIterator<Item = usize>) {
         self.lock.handle_listening(self.now, nodes.into_iter().map(node).collect());
         self.drain();
@@ -292,7 +293,8 @@ impl Rig {
         self.events.pop_front()
     }
 
-    /// The lease that the next event grants, extends or puts at risk.
+    /// Takes the next event, which must be `Granted`, `Extended` or `AtRisk`, and returns its
+    /// lease.
     pub(crate) fn next_lease(&mut self) -> Lease {
         match self.event() {
             Some(Event::Granted(lease) | Event::Extended(lease) | Event::AtRisk { lease, .. }) => {

@@ -104,7 +104,8 @@ fn plain_commands_answer_ok_nothing_or_a_count() {
     }
 }
 
-/// Some replies to an acquire report the node's time, and no other values do.
+/// `node_time` finds the node's time in those acquire replies that have one, and returns `None` for
+/// every other value.
 #[test]
 fn a_node_tells_its_time_when_a_client_may_need_it() {
     let time = |items: &[Value<'_>]| node_time(&Array(items));
@@ -212,7 +213,8 @@ fn an_inspection_tells_who_holds_what() {
     }
 }
 
-/// Nodes are grouped by the holder's fingerprint, so two tokens should not collide.
+/// An inspection groups the nodes by a fingerprint of the token in their key, so different tokens
+/// should have different fingerprints.
 #[test]
 fn tokens_that_differ_in_one_digit_are_told_apart() {
     let scripts = wire(Dialect::SCRIPTS);
@@ -272,7 +274,7 @@ fn a_server_is_spoken_to_as_it_understands() {
     }
 }
 
-/// A server that reports no valid version is treated as the oldest one.
+/// A server that reports no valid version is assumed to be too old for anything but scripts.
 #[test]
 fn an_unknown_server_gets_scripts() {
     for info in [

@@ -69,8 +69,8 @@ fn scripts_are_shipped_without_comments_and_with_their_constants_filled_in() {
     assert!(RELEASE.text.contains("..'00000000'redis.call('SET',KEYS[1],a,'PX',500)"));
 }
 
-/// Returns whether each key of a command is an element of `KEYS` with a fixed index, as the proxies
-/// of Alibaba's Tair require.
+/// Returns `true` if the script names every key as `KEYS[n]` with a literal index. The proxies of
+/// Alibaba's Tair require that.
 fn has_fixed_keys(script: &Script) -> bool {
     let calls = script.text.split("call('").skip(1);
     calls.into_iter().all(|call| {
@@ -93,8 +93,8 @@ fn a_release_says_how_its_client_waits() {
     for (waiting, script, arguments) in [
         (Waiting::Polls(6_000), "RELEASE", "p6000/1700"),
         (Waiting::Polls(0), "RELEASE", "p1/1700"),
-        // Repeat the position: the scripts of earlier Redlatch versions read only the last
-        // argument.
+        // A listener's position, 1700, is sent a second time, because the scripts of earlier
+        // Redlatch versions read only the last argument.
         (Waiting::Listens(250), "RELEASE", "l250/1700 1700"),
         (Waiting::Outside(250), "RELEASE", "o250/1700"),
         (Waiting::Leaves, "RELEASE", "x1/1700"),
@@ -143,7 +143,7 @@ fn scripts_take_their_arguments_in_order() {
         check(one, dialect, release(), "RELEASE 2 r redlatch:queue:{r} TOKEN 1");
     }
     check(one, usual, release_queued(), "RELEASE 2 r redlatch:queue:{r} TOKEN 1 1700000000000");
-    // A waiter for several keys does not queue, nor does a waiter for a name without a queue key.
+    // A lock on several keys never joins a queue. Neither does a lock whose name has no queue key.
     let queues = "redlatch:queue:{o}:a redlatch:queue:{o}:b";
     for op in [release(), release_queued()] {
         check(two, usual, op, &format!("RELEASE_SEVERAL 4 {{o}}:a {{o}}:b {queues} TOKEN 2"));
@@ -175,8 +175,8 @@ fn the_plain_dialect_uses_the_best_command_there_is() {
     }
 }
 
-/// R18: a waiter polls instead of queuing in the plain dialect, where its own reservation would
-/// block it. So does a waiter for several keys, because only some of them would be reserved.
+/// R18: a waiter has to poll instead of queuing in two cases. In the plain dialect, its own
+/// reservation would block it. With several keys, only some of them would be reserved for it.
 #[test]
 fn waiters_of_one_key_with_scripts_can_queue_and_no_others() {
     for names in [&[b"r".as_slice()][..], &[b"{o}:a"], &[b"{"]] {
@@ -369,7 +369,8 @@ fn numbers_are_written_in_decimal() {
     }
 }
 
-/// R3: forty digits, the nonce first, so that text order is the order of attempts.
+/// R3: a token is forty hex digits: the nonce, then the attempt number. So the tokens of one call
+/// sort as text in the order of their attempts.
 #[test]
 fn a_token_survives_the_wire() {
     assert_eq!(core::str::from_utf8(&TOKEN.to_hex()), Ok(HEX));
@@ -409,7 +410,7 @@ fn a_lock_key_never_exists_without_an_expiry() {
     assert_eq!(ACQUIRE.text.matches("'SET',KEYS[1]").count(), 1);
 }
 
-/// Sixteen random bytes, and the number of the attempt.
+/// A token consists of sixteen random bytes and four bytes for the attempt number.
 #[test]
 fn a_lock_value_has_twenty_bytes() {
     assert_eq!(TOKEN.to_hex().len(), 2 * 20);

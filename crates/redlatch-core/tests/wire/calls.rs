@@ -10,8 +10,8 @@ const RELEASE_7A7DF3D: &str = "e11b0eb45f741b18c08949e094c43445cf590c5c";
 const RELEASE_D5DDF26: &str = "49cd042ee6e2c39a04b1b4ad388bb632bc52432c";
 const BOTH: &[&str] = &["EVAL", "EVALSHA"];
 
-/// Calls `script` on a node that allows these commands and has loaded these SHAs. Returns the call
-/// that succeeded, and the number of tries.
+/// Calls `script` on a simulated node, whose ACL allows only the given commands and whose cache has
+/// the given SHAs. Returns the call that succeeded, and the number of tries.
 fn run(
     mut call: ScriptCall,
     script: Script,

@@ -1,4 +1,5 @@
-//! The hints in a reply that reveal differing node lists, and one server with two names (R20).
+//! Detecting misconfigured nodes from their replies (R20): clients whose node lists differ, and one
+//! server that is listed under two names.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ fn an_answer_to_an_acquire_tells_the_holder_or_whether_the_node_may_have_had_the
         (Dialect::SCRIPTS, REJECTION, Some(0xC1A2_BEEF), false),
         (Dialect::SCRIPTS, Array(&[Int(1), Int(9), Int(0), Int(0)]), None, false),
         (Dialect::SCRIPTS, Array(&[Int(1), Int(9), NOW, Int(1)]), None, true),
-        // The scripts of earlier releases.
+        // The replies of earlier Redlatch versions' scripts, which have no hints.
         (Dialect::SCRIPTS, Array(&[Int(0), Int(250), Int(9), NOW]), None, false),
         (Dialect::SCRIPTS, Array(&[Int(1), Int(9)]), None, true),
         (Dialect::SCRIPTS, Array(&[Int(2), Int(250)]), None, false),
@@ -75,7 +76,8 @@ fn two_nodes_are_one_server_only_if_they_have_the_same_real_id() {
         (&["", ONE, "server=5f1c0e7a9b3d4c2e"], Some((1, 2))),
         (&[ONE, OTHER], None),
         (&[ONE, "", ""], None),
-        // Some services report the same placeholder for all their servers.
+        // Some services report the same placeholder `run_id` for all their servers. It must not
+        // count as evidence that two nodes are one server.
         (&["run_id:0"; 3], None),
         (&["run_id:0000000000000000000000000000000000000000"; 3], None),
         (&["run_id:unknown"; 3], None),

@@ -31,7 +31,8 @@ fn slot(key: &[u8]) -> u16 {
     crc & 0x3FFF
 }
 
-/// Returns the slot that the crate computes for `key`, read from the error for a cross-slot pair.
+/// Returns the slot that the crate computes for `key`. To get it, pairs `key` with a key in another
+/// slot, and reads the slot from the resulting error.
 fn seen_slot(key: &[u8]) -> u16 {
     for other in [b"a".as_slice(), b"b"] {
         if let Err(KeysError::Slots { first, .. }) = Keys::new(&[key, other]) {

@@ -1,5 +1,5 @@
-//! Checks the rules for how calls end, against what a program has observed and against the keys on
-//! the nodes.
+//! Checks that a call has ended correctly. The evidence is what the program has observed, and which
+//! keys are left on the nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,16 +13,17 @@ use crate::world::{FOREIGN, World};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Breach {
-    // A program may exit when its call has ended.
+    // Rule: a program may exit as soon as its call has ended, so the nodes must be up to date by
+    // then.
     StillLocked,
     NotMarked,
     MarkedUnfinished,
-    // The client never frees a lock without its holder's knowledge.
+    // Rule: the client never frees a lock without its holder's knowledge.
     FreedBeforeTold,
     FreedDuringWork,
     BeganAfterStop,
     EndedLate,
-    // No call reports success for a lock that was lost.
+    // Rule: no call reports success for a lock that was lost.
     SuccessAfterLoss,
     /// The case proves nothing: the call has failed without a reason, or never reached the `Ending`
     /// under test.
@@ -34,7 +35,7 @@ pub(crate) struct Judge {
     pub(crate) breaches: BTreeSet<Breach>,
     /// How often the work has begun.
     pub(crate) terms: u32,
-    /// The lease of the running work.
+    /// The lease under which the work is running, or `None` if no work is running.
     working: Option<LeaseView>,
     /// Whether the latest work has run to completion under a valid lease.
     is_finished: bool,
@@ -76,8 +77,9 @@ impl Judge {
         self.ending_since = Some(Instant::now());
     }
 
-    /// Checks that the lock is not freed while its work runs. If `can_go_on` is `false`, freeing
-    /// the lock is allowed, but only after the loss was reported to the work.
+    /// Checks that the lock is not freed while its work runs. `can_go_on` says whether the work
+    /// could still continue. If it could not, the lock may be freed, but only after the loss was
+    /// reported to the work.
     pub(crate) fn watch(&mut self, world: &World, names: &[&str], can_go_on: bool) {
         let Some(lease) = self.working.clone().filter(|_| !self.is_lost) else { return };
         if names.iter().all(|name| is_free(world, name)) {
@@ -93,7 +95,8 @@ impl Judge {
         self.note(Breach::MissedItsEnding, has_missed && !self.is_stopped);
     }
 
-    /// Checks a key after the exit, when reservations have expired.
+    /// Checks the state in which the program has left the key `name`. Call this after the exit,
+    /// once reservations have expired.
     pub(crate) fn read_nodes(&mut self, world: &World, name: &str, is_job: bool) {
         let tokens = world.tokens(name);
         let is_mark = |token: &Option<Token>| token.is_some_and(|it| it.is_done());

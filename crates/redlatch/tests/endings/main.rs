@@ -1,5 +1,6 @@
-//! The protocol's rules for how calls end, in virtual time. The tests end each call in each way,
-//! let its program exit at that instant, and read the nodes.
+//! Tests the protocol's rules for how calls end, in virtual time. Each kind of call is ended in
+//! each possible way. The program exits at that instant, and the test then checks the keys on the
+//! nodes.
 //!
 //! Not covered: work that blocks its thread, and sockets. `native/api/shutdown.rs` tests those.
 

@@ -77,7 +77,7 @@ pub(crate) enum Ending {
     ShutdownAndJoin,
 }
 
-/// Planted bugs. Each imitates a client that breaks one clause.
+/// Planted bugs. Each imitates a client that breaks one of the rules that `Judge` checks.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Bug {
     ExitsWithWork,
@@ -307,7 +307,8 @@ impl Drop for Working<'_> {
     }
 }
 
-/// Runs `future`, but completes only if it `counts`.
+/// Runs `future` to completion. Returns its output if `counts` is `true`, and otherwise stays
+/// pending forever.
 async fn never_unless<T>(counts: bool, future: impl Future<Output = T>) -> T {
     let output = future.await;
     if counts { output } else { pending().await }

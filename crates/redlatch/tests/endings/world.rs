@@ -27,9 +27,9 @@ pub(crate) enum Layout {
     Three,
     /// The last of three nodes is slow. It is also slow in `Foreign` and `Rival`.
     Slow,
-    /// The first node has a foreign key, so the slow node decides.
+    /// The first node has another program's key, so a majority needs the slow node's vote.
     Foreign,
-    /// The slow node has a rival's key at first.
+    /// The slow node has another client's key for the first 120 ms.
     Rival,
     /// The last of three nodes never replies.
     Hung,
@@ -87,8 +87,8 @@ impl World {
         environment::enter(world.clone(), move || runtime.block_on(main(world)))
     }
 
-    /// Creates the client of the program under test, or the client of another program that never
-    /// exits.
+    /// Creates a client. If `is_tested`, it belongs to the program under test. Otherwise it belongs
+    /// to another program, which never exits.
     pub(crate) fn client(self: &Arc<Self>, is_tested: bool) -> Redlatch {
         let mut builder = Redlatch::builder().runtime(Handle::current()).accept_other_nodes();
         for node in 0..self.servers.len() {
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// Sets the foreign key of the layout, if it has one.
+    /// Sets another client's key on one node, for `Layout::Foreign` and `Layout::Rival`.
     pub(crate) fn obstruct(&self, name: &str) {
         let (node, ttl_ms) = match self.layout {
             Layout::Foreign => (0, 3_600_000),

@@ -1,5 +1,5 @@
-//! Tests, from the history to the picture, that a timeline shows "two holders" only where there
-//! were two.
+//! Tests that a timeline shows "two holders" only where there really were two. The tests cover the
+//! whole path from a history to its picture.
 
 use std::fs;
 use std::process::Command;

@@ -87,8 +87,8 @@ fn without_a_violation_the_page_has_the_part_with_most_faults() {
     assert_eq!(events[first]["time_ns"], 20_000 * MS);
 }
 
-/// A page shows only a part of a long history. It must still show a key that a node got long before
-/// that part.
+/// A page shows only a part of a long history. If a node got a key long before that part and still
+/// has it, the page must show the key.
 #[test]
 fn what_stands_since_before_the_part_is_in_the_page() {
     let mut case = long(1);

@@ -28,8 +28,8 @@ const COMMANDS: f64 = 10.0;
 /// takes for every worker to have one turn.
 fn is_good(scenario: Workers, seed: u64, max_commands: f64) -> bool {
     let Measured { share, longest_wait, evenness, commands, .. } = measured_with(scenario, seed);
-    // Allow half a turn extra: the time for all workers to have one turn varies, but by less than
-    // that.
+    // `longest_wait` is 1.0 if a worker waits while every worker has one turn. Allow half a turn
+    // more, because the time for such a cycle varies, though by less than half a turn.
     let is_fair = longest_wait <= 1.0 + 0.5 / scenario.workers as f64 && evenness >= 0.975;
     is_fair && share >= 0.995 && commands <= max_commands
 }
@@ -54,7 +54,7 @@ fn a_crowd_that_queues_wastes_little_and_is_fair_also_while_a_node_hangs() {
     for workers in [2, 8, 16, 64] {
         assert!(is_mostly_good(Workers { hung: 1, ..Workers::of(workers) }));
     }
-    // The canary.
+    // Check that the test can fail: without queues, the runs are not good.
     assert!(!is_mostly_good(Workers { hung: 1, queues: false, ..Workers::of(8) }));
 }
 
@@ -77,7 +77,8 @@ fn a_host_whose_clock_is_behind_has_no_advantage() {
             assert!(is_good(scenario, first_seed(), 2.25 * COMMANDS));
         }
     }
-    // The canary: even a small skew matters if hosts do not correct it.
+    // Check that the test can fail: if hosts do not correct their clocks, even a skew of 20 ms is
+    // unfair.
     let wrong = Workers { corrects_clocks: false, behind: 20, ..Workers::of(4) };
     assert!(measured(wrong).evenness < 0.5);
 }
@@ -103,8 +104,8 @@ fn a_crowd_on_a_busy_machine_makes_progress() {
             assert!(measured.sections >= sections && measured.evenness > 0.7, "{measured:?}");
         }
     }
-    // The canary: pollers complete about 0.4 critical sections per second, where the loop above
-    // requires 2.5.
+    // Check that the test can fail: without queues, the workers complete about 0.4 critical
+    // sections per second, and the loop above requires 2.5.
     let polls = Workers { queues: false, ..busy(16, 150) };
     assert!(measured(polls).sections < 1.0);
 }

@@ -26,7 +26,8 @@ fn the_client_of_embedders_keeps_the_invariants_of_each_profile() {
     }
 }
 
-/// In this world, clocks are up to 80 days apart, and one client starves, as the protocol allows.
+/// With this seed, clocks are up to 80 days apart, and one client starves. The protocol allows
+/// that, so the run must pass.
 #[test]
 fn clocks_that_are_days_apart_only_have_to_let_some_client_in() {
     let campaign = Campaign { first: 2_392_665_373_000_044, ..campaign(Profile::Synchronous, 1) };
@@ -191,7 +192,8 @@ struct Driver {
 #[derive(Debug)]
 struct Lock {
     client: embed::Client,
-    /// The nonce by which the simulator identifies the lock. The client overwrites a part of it.
+    /// The nonce by which the simulator identifies the lock. The nonce on the wire differs, because
+    /// the client overwrites a part of it.
     nonce: Nonce,
     streams: Vec<Stream>,
 }

@@ -16,7 +16,8 @@ mod toy;
 use redlatch_simulator::plan::{Plan, Profile};
 use redlatch_simulator::sim::{Campaign, Outcome, Sessions, check};
 
-/// Scales a number of seeds to fit into a test run, because debug builds are a dozen times slower.
+/// Returns how many seeds to run: `release` in a release build, and a twentieth of that in a debug
+/// build, which is a dozen times slower.
 const fn affordable(release: u64) -> u64 {
     if cfg!(debug_assertions) { release / 20 } else { release }
 }
@@ -26,7 +27,7 @@ fn campaign(profile: Profile, seeds: u64) -> Campaign {
     Campaign { first: seed::first_seed(), ..Campaign::new(profile, seeds) }
 }
 
-/// Runs a plan of the shipped lock, which must pass.
+/// Runs `plan` with the real lock, without planted bugs, and panics if an invariant is violated.
 fn passes(plan: &Plan) -> Outcome {
     check(plan, &Sessions::default()).unwrap_or_else(|failure| panic!("{failure}"))
 }

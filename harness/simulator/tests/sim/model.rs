@@ -55,8 +55,9 @@ fn a_model_that_is_given_up_is_incomplete_and_not_green() {
     assert!(outcome.missing.contains(&"granted"), "{outcome}");
 }
 
-/// Asserts that each set of `reductions` gives the same verdict and coverage as the reductions in
-/// `bounds`, and no fewer states.
+/// Asserts that reductions do not change the result. Explores the model with each set of
+/// `reductions`, and compares with a run of `bounds` as given. The verdict and the coverage must be
+/// the same, and there must be no fewer states.
 fn assert_harmless(bounds: &Bounds, reductions: &[Reductions]) {
     let all = holds(bounds);
     for &reductions in reductions {

@@ -8,8 +8,8 @@ use redlatch_simulator::sim::{Campaign, Counterexample, Failure, check_only};
 use crate::campaign;
 use crate::seed::first_seed;
 
-/// The rarest bug shows in about one of 10,000 seeds. A campaign ends with its first violation, so
-/// the spare seeds cost nothing.
+/// The maximum number of seeds to try for each bug. The rarest bug shows in about one of 10,000
+/// seeds. A campaign ends with its first violation, so the spare seeds cost nothing.
 const MAX_SEEDS: u64 = 200_000;
 
 /// Runs seeds until `invariant` is violated, and shrinks the plan. No other invariant is checked.
@@ -60,8 +60,8 @@ fn the_invariants_catch_planted_bugs_and_show_a_simple_plan() {
     ];
     let found = bugs.map(|(system, profile, invariant)| caught(&system, profile, invariant));
 
-    // Tolerate two plans with many faults. If a bug depends on exact timing, shrinking cannot
-    // remove faults that merely shift that timing.
+    // Allow up to two shrunk plans to keep more than five faults. If a bug depends on exact timing,
+    // shrinking cannot remove faults that merely shift that timing.
     let complex = found.iter().filter(|it| it.plan.faults.len() > 5).count();
     assert!(complex <= 2, "{complex} plans are not simple");
 }

@@ -23,8 +23,8 @@ fn the_models_of_repair_hold() {
     }
 }
 
-/// These are limitations of the protocol, which show with one more crash than in the default
-/// bounds.
+/// Shows two known limitations of the protocol. Each needs one more crash than the model's default
+/// bounds allow.
 #[test]
 fn a_stale_repair_can_hide_a_rival_and_a_slow_revoker_can_miss_the_token() {
     for (model, crashes, accepted_repairs) in [
@@ -55,7 +55,8 @@ fn a_stale_repair_can_hide_a_rival_and_a_slow_revoker_can_miss_the_token() {
     }
 }
 
-/// The lease ends although a node on probation has accepted an extension.
+/// With this seed, a node on probation accepts an extension. That acceptance must not count, so the
+/// lease ends anyway.
 #[test]
 fn a_node_on_probation_promises_nothing() {
     for profile in Profile::ALL {
@@ -73,7 +74,8 @@ fn random_plans_repair_nodes() {
     }
 }
 
-/// The counter is a static, because a node is `Copy` and has no context.
+/// Counts the repairs that nodes have accepted. It has to be a static, because a node is `Copy` and
+/// has no context in which to keep a counter.
 static ACCEPTED_REPAIRS: AtomicU64 = AtomicU64::new(0);
 
 struct CountsRepairs;

@@ -14,7 +14,8 @@ fn readers_share_a_fence_and_get_a_free_lock_while_a_node_hangs() {
     assert_eq!(campaign.run(&Shared::new(Sessions::default()), |_| {}).failures, []);
 }
 
-/// Each of these limitations is in docs/protocol.md, and shows in few of 100,000 seeds.
+/// Each of these seeds runs into a limitation that docs/protocol.md describes. Only a few of
+/// 100,000 seeds do.
 #[test]
 fn the_limits_of_the_protocol_are_no_violations() {
     use Profile::{Asynchronous, Synchronous};

@@ -180,16 +180,16 @@ fn a_yes_that_comes_when_nobody_waits_any_more_is_given_back() {
 
 #[test]
 fn an_acquire_is_given_up_when_most_nodes_deny_access_and_not_before() {
-    // The invariants I11 and I13 check this behaviour, so the test needs no assertion of its own.
-    // The planted bugs S5 and S6 show that they do.
+    // The test needs no assertion of its own, because the invariants I11 and I13 check this
+    // behaviour. The planted bugs S5 and S6 prove that those invariants would catch a violation.
     for target in [Target::Node(0), Target::All] {
         let deny = |plan: &mut Plan| again_and_again(plan, 60, |_| target, FaultKind::Refuse);
         shows(Synchronous, &[Failed], deny);
     }
 }
 
-/// The majorities of an old and a new list of nodes always intersect only if the lists differ by at
-/// most one node.
+/// While a new node list is rolled out, every majority of the old list must overlap every majority
+/// of the new list. That is guaranteed only if the lists differ by at most one node.
 #[test]
 fn nodes_have_to_be_added_one_at_a_time() {
     let rollout = |nodes| {
@@ -197,7 +197,8 @@ fn nodes_have_to_be_added_one_at_a_time() {
             plan.shape.nodes = 5;
             plan.shape.clients = 4;
             plan.shape.older = Some(Older { nodes, ttl_ms: 50 });
-            // Disable fences: with disjoint majorities, fences would be out of order too.
+            // Disable fences in the case that expects two holders. Its disjoint majorities would
+            // also put fences out of order, which is not what this test looks for.
             if nodes == 3 {
                 plan.shape.fenced = false;
                 plan.shape.resource = ResourceMode::Unfenced;

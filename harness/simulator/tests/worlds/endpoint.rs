@@ -51,7 +51,7 @@ struct Load {
     calls: u64,
     /// The time between two calls.
     gap: u64,
-    /// With fewer names than calls, the calls contend and wait.
+    /// The number of distinct lock names. With fewer names than calls, the calls contend and wait.
     names: u64,
     /// The number of names that another client holds, with keys on only the first two nodes.
     taken: u64,
@@ -61,19 +61,20 @@ struct Load {
     /// Overrides `hold` for the first grant.
     first_hold: Option<u64>,
     fault: Option<Fault>,
-    /// The wait of uncontended calls, in seconds.
+    /// How long a call may wait if the load is uncontended, in seconds.
     wait: u64,
     /// Overrides the retry policy of all calls.
     retry: Option<Retry>,
-    /// The endpoint of each call.
+    /// Maps a call's number to the index of the endpoint that makes the call.
     side: fn(u64) -> usize,
     /// How long the transport needs to send each command. It sends commands sequentially.
     send_time: u64,
     ttl_ms: u64,
     max_idle: Duration,
-    /// With a database other than 0, each connection begins with a handshake.
+    /// The database number. With any database but 0, each connection begins with a handshake.
     database: u64,
-    /// Faults of the first endpoint's connections, each on some of the nodes.
+    /// If set, the first endpoint's connections suffer random faults. Each fault affects some of
+    /// the nodes.
     random_faults: Option<Order>,
     count_keys_at: Option<u64>,
 }
@@ -114,7 +115,8 @@ enum LinkFault {
     Stall,
     /// Like `Stall`, and new connections stall too.
     Hang,
-    /// Open and new connections lead to a replica, and keep doing so afterwards.
+    /// Open and new connections lead to a read-only replica. They keep doing so after the fault has
+    /// ended.
     ReadOnly,
 }
 
@@ -229,8 +231,8 @@ fn a_transport_that_is_too_slow_for_the_usual_window_does_not_collapse() {
         assert!(run.failed.len() < 100 && run.unbacked == 0, "{nodes}: {}", run.failed.len());
     }
 
-    // The canary: no admission window is small enough if sending one round of commands takes longer
-    // than the node timeout.
+    // Check that the test can fail. If sending one round of commands takes longer than the node
+    // timeout, calls fail however small the admission window gets.
     assert!(World::run(Load { send_time: 300 * MS, ..load }).failed.len() > 900);
 }
 
@@ -294,7 +296,8 @@ fn a_busy_endpoint_comes_back_with_its_node() {
 fn each_form_of_retry_keeps_its_bounds_under_load_and_in_an_outage() {
     let (wait, three) = (Duration::from_secs(1), NonZeroU32::new(3).expect("not zero"));
     let of_attempts = 3 * (NODE_TIMEOUT + Retry::MAX_DELAY);
-    // Each policy, the time that its attempts may take, and whether that time counts from the call.
+    // Columns: the retry policy, the time that its attempts may take, and whether that time counts
+    // from the call, and so includes time spent queued in the endpoint.
     let forms = [
         (Retry::never(), NODE_TIMEOUT, false),
         (Retry::attempts(three), of_attempts, false),
@@ -317,9 +320,9 @@ fn each_form_of_retry_keeps_its_bounds_under_load_and_in_an_outage() {
             let load = Load { retry: Some(retry), fault, ..load };
             let run = World::run(load);
 
-            // Allow for the time that a call is queued in the endpoint. A burst delays a call by
-            // the backlog. An outage delays it until two attempts have confirmed the outage, and
-            // the outage has used up the call's own time.
+            // Allow for the time that a call is queued in the endpoint. In a burst, it waits for
+            // the `backlog` of other calls. In an outage, it waits until two attempts have
+            // confirmed the outage, and until the outage has lasted for the call's `allowed` time.
             let backlog = Duration::from_nanos(3 * load.calls * load.send_time);
             let outage = if fault.is_some() { allowed + 2 * NODE_TIMEOUT } else { Duration::ZERO };
             let limit = if is_final { allowed } else { allowed + backlog + outage };
@@ -422,12 +425,13 @@ enum Route {
     Request(RequestId),
 }
 
-/// An event of this world. Its number is the index of its endpoint.
+/// An event of this world. The number that the kernel stores with the event is the index of an
+/// endpoint.
 enum Own {
     Call(u64),
     Release(LockId, Lease),
     Command(Route, usize, Vec<Vec<u8>>),
-    /// `None` if the node is down.
+    /// A node's reply, or `None` if the node is down.
     Answer(Route, Option<Value>),
     /// A fault begins on this node, and lasts until this time.
     Fault(LinkFault, usize, u64),
@@ -449,7 +453,7 @@ struct Link {
 struct Run {
     /// The times at which an acquire failed or a lock was lost.
     failed: Vec<u64>,
-    /// How often a lock was held although no majority had its token.
+    /// How often a lock was held although its token was not on a majority of the nodes.
     unbacked: usize,
     /// The longest time from a call to the end of its release.
     slowest: u64,
@@ -466,10 +470,10 @@ struct Run {
     opened: usize,
     /// How many resources still had a key on a majority of the nodes at `Load::count_keys_at`.
     stayed: usize,
-    /// How many of the resources in `stayed` are blocked only because of the late acquires in
-    /// `World::cut_off`.
+    /// How many of the resources in `stayed` are due to the known limitation: they would be free
+    /// without the late acquires in `World::cut_off`.
     late_acquires: usize,
-    /// The time of each granted call, in the order of the grants.
+    /// When each granted call was made, in the order of the grants.
     served: Vec<u64>,
 }
 
@@ -574,7 +578,7 @@ impl World {
     fn handle(&mut self, side: usize, due: Due<Own>) {
         let (at, endpoint) = (self.kernel.now(), &mut self.endpoints[side]);
         let (now, Load { calls, names, .. }) = (Instant::from_nanos(at), self.load);
-        // Every event other than `Due::Own` is a timer.
+        // Treat every event other than `Due::Own` as a timer.
         let Due::Own(event) = due else { return endpoint.handle_timeout(now) };
         match event {
             Own::Call(call) => {
@@ -662,8 +666,8 @@ impl World {
         let (now, link) = (self.kernel.now(), self.links.get_mut(&id).expect("it was opened"));
         link.is_dead = true;
 
-        // An acquire's release is due within this time: by then, the attempt has failed, or its
-        // holder has released the lock.
+        // Compute how soon after an acquire its release is due. Within this time, the attempt has
+        // failed, or its holder has released the lock.
         let release_within = NODE_TIMEOUT.as_nanos() as u64 + self.load.hold;
         for (written_at, name) in &link.stalled_acquires {
             if now < link.stalled_until && now <= written_at + release_within {

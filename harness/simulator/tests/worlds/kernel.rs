@@ -1,8 +1,8 @@
 //! The code that all worlds share: virtual time, randomness, links to the nodes, and a session
 //! driver.
 //!
-//! Each event has a number. The number identifies a session, unless a world defines another meaning
-//! for its own events.
+//! Each event is scheduled together with a number, which says whose event it is. It is the index of
+//! a session, unless a world defines another meaning for its own events.
 
 use std::collections::BTreeMap;
 
@@ -60,9 +60,10 @@ pub(crate) struct Kernel<E> {
     seed: u64,
     events: usize,
     timers: BTreeMap<usize, u64>,
-    /// The session that has sent each nonce.
+    /// Maps each nonce to the number of the session that has sent it.
     senders: BTreeMap<Nonce, usize>,
-    /// When the latest message arrives, for each client, node and direction.
+    /// The arrival time of the latest message on each connection, so that later messages do not
+    /// overtake it. The key is the client, the node, and whether the message is a command.
     arrivals: BTreeMap<(usize, usize, bool), u64>,
 }
 
@@ -85,7 +86,8 @@ impl<E> Kernel<E> {
         EPOCH_MS + self.now() / MS
     }
 
-    /// Advances time to the next event, and skips timers that an earlier timer has replaced.
+    /// Advances time to the next event, and returns it. Skips a timer event if the timer has since
+    /// been set to an earlier time.
     pub(crate) fn advance(&mut self) -> Option<(usize, Due<E>)> {
         loop {
             let (number, due) = self.schedule.advance()?;

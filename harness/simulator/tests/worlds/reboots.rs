@@ -23,7 +23,7 @@ const ROUND_TRIP: u64 = 2 * MS;
 /// The time for two renewals. A lock is renewed after a third of its validity, and the extra round
 /// trips leave time for the replies.
 const TWO_RENEWALS: u64 = 2 * TTL_MS * MS / 3 + 3 * ROUND_TRIP;
-/// The number of the holder's session. All others are standbys.
+/// The number of the holder's session. All other sessions are standbys, which wait for the lock.
 const HOLDER: usize = 0;
 
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ struct Scenario {
     standbys: usize,
     /// Whether the standbys get notifications. Otherwise they poll.
     listens: bool,
-    /// The canary: whether repairs are dropped.
+    /// A planted bug, to show that the test can fail: repairs are dropped.
     drops_repairs: bool,
 }
 

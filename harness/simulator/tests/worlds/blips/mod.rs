@@ -94,8 +94,9 @@ fn release_rules(scenario: &Scenario, outcome: &Outcome) -> Vec<(&'static str, b
     let is_confirmed = outcome.end == Some(Event::Released(Released::Confirmed));
     let may_have_run = matches!(blip, Blip::Reset | Blip::Dead);
 
-    // Bound the number of releases. Besides the `reminders`, the regular retries with exponential
-    // backoff send up to 12 releases within the ttl.
+    // Compute the maximum number of releases. `reminders` counts the quick retries during the blip.
+    // In addition, the regular retries with exponential backoff send up to 12 releases within the
+    // ttl.
     let reminders = length.min(node_timeout + OVERTIME) / (50 * MS) + length / (1_000 * MS);
     let max_releases = if blip == Blip::None { 1 } else { reminders + 15 };
 

@@ -11,7 +11,7 @@ use crate::kernel::{Due, Input, Kernel, MS, Node, Output};
 pub(crate) const OVERTIME: u64 = 1_000 * MS;
 const TTL: Duration = Duration::from_secs(120);
 const WORK: u64 = 10_000 * MS;
-/// The number of the only session.
+/// The number by which the kernel identifies this world's only session.
 const CALL: usize = 0;
 
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +41,8 @@ pub(crate) enum Blip {
     Reset,
     /// Commands wait for a new connection.
     Handshake,
-    /// The first command runs, and then the connection is dead. Only reminders (retried releases)
-    /// wait for a new connection.
+    /// The first command runs, and then the connection is dead. Later commands are lost, except for
+    /// reminders (retried releases), which wait for a new connection.
     Dead,
 }
 
@@ -60,18 +60,19 @@ pub(crate) enum Bug {
     /// command has run (`NeverRan`).
     AlwaysRan,
     NeverRan,
-    /// The driver mistakes a new connection for the reply to a release.
+    /// When a new connection is ready, the driver wrongly treats that as the reply to a release.
     AssumesReleases,
     IgnoresCancel,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    /// The event that ended the disturbed operation. `waited` is how long that operation took.
+    /// The event that ended the acquire or release that the blip hit. `waited` is how long that
+    /// operation took.
     pub(crate) end: Option<Event>,
     pub(crate) waited: u64,
     pub(crate) is_lost: bool,
-    /// How long after the start of the failure a majority still had the key.
+    /// For how long a majority of the nodes still had the key, counted from the start of the blip.
     pub(crate) blocked: u64,
     /// The number of acquires sent to the first node. `releases` counts its releases.
     pub(crate) attempts: u64,

@@ -1,7 +1,7 @@
 //! Tests clients with different lists of nodes (R20), in virtual time: the shipped `Session` and
 //! `NodeList` on model nodes.
 //!
-//! The rule must catch wrong lists, without penalizing correct applications.
+//! R20 must catch wrong lists, without penalizing applications whose lists are correct.
 //!
 //! Not modelled: fences, readers, extensions, clock drift, the restart guard and connection setup.
 
@@ -74,7 +74,8 @@ const ONE_LIST: Scenario = Scenario {
 /// A named scenario, and the upper limit of its metric, in percent.
 type Check = (&'static str, Scenario, f64);
 
-/// The metric is the share of contended acquires that end with two holders.
+/// Scenarios with wrong node lists. The metric is the share of contended acquires that end with two
+/// holders.
 const WRONG_LISTS: [Check; 4] = [
     ("busy services", WRONG, 1.0),
     ("other databases", Scenario { groups: &[near("ABC"), near("abC")], ..WRONG }, 1.0),
@@ -84,7 +85,7 @@ const WRONG_LISTS: [Check; 4] = [
 const FAR: &[Group] = &[far("ABC", "", [1, 1, 80]), far("CDE", "", [80, 1, 1])];
 const QUIET: Scenario = Scenario { clients: 2, seconds: 300, pause_ms: 5_000, ..WRONG };
 
-/// The metric is the share of acquires that fail.
+/// Scenarios that R20 must not penalize. The metric is the share of acquires that fail.
 const INNOCENTS: [Check; 6] = [
     ("other names", REGIONS, 0.5),
     ("other names, processes", Scenario { kind: Some(Kind::Process), ..REGIONS }, 5.0),
@@ -111,10 +112,10 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     println!("one list, 10,000 seeds: {all:?}");
     assert!(all.grants > all.acquires / 2 && all.server_checks > 1_000, "{all:?}");
 
-    // Compare the failure rate with and without the rule, because faults and contention make some
-    // calls time out anyway. The rule adds failures only through the "first wait": a new client
-    // holds its keys while it waits for the remaining nodes before a grant. With this many seeds,
-    // the differences between the rates vary by about 0.1 percentage points.
+    // Compare the failure rate with and without R20, because faults and contention make some calls
+    // time out anyway. R20 adds failures in only one way, the "first wait": before its first grant,
+    // a new client waits for the remaining nodes, and holds its keys meanwhile. With this many
+    // seeds, the differences between the rates vary by about 0.1 percentage points.
     let on = percent(all.failed, all.acquires);
     let [no_wait, off] = [Bug::NoFirstWait, Bug::RuleOff].map(|bug| {
         let mut figures = Metrics::default();
@@ -124,13 +125,13 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     println!("one list: {on:.2} % fail; no first wait: {no_wait:.2} %; rule off: {off:.2} %");
     assert!(no_wait < off + 0.5 && on < off + 2.5);
 
-    // The canary.
+    // Check that the test can fail: with wrong lists, the same scenario has vetoes and warnings.
     let wrong = measure(&Scenario { groups: WRONG.groups, ..ONE_LIST }, None);
     assert!(wrong.vetoes > 0 && wrong.warnings > 0, "{wrong:?}");
 }
 
-/// Tolerates a few grants. If the second vote of the server that is listed twice is late or lost, a
-/// new client gets a majority of distinct servers before it detects the duplicate.
+/// Tolerates a few grants. A new client detects the duplicate from the server's two votes. If the
+/// second vote is late or lost, the client can get a majority of distinct servers first.
 #[test]
 fn a_server_that_is_listed_twice_is_nearly_always_noticed() {
     let faulty = Scenario { groups: const { &[near("AAB")] }, ..ONE_LIST };
@@ -143,8 +144,8 @@ fn a_server_that_is_listed_twice_is_nearly_always_noticed() {
 
     assert!(is_noticed(&calm, None) && is_noticed(&faulty, None));
 
-    // The canary. A client that lives for one call can detect the duplicate only while it delays
-    // its first grant to wait for the remaining nodes.
+    // Check that the test can fail. A client that lives for one call can detect the duplicate only
+    // while it delays its first grant to wait for the remaining nodes.
     let groups = const { &[Group { kind: Kind::Process, ..near("AAB") }] };
     let processes = Scenario { groups, ..calm };
     assert!(is_noticed(&processes, None));

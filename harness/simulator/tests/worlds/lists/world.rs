@@ -11,7 +11,8 @@ use redlatch_node::no_listener;
 
 use crate::kernel::{Due, Input, Kernel, MS, Node, Output, no_reply};
 
-/// Five servers, and database 1 of the first two.
+/// One letter for each node. `A` to `E` are five servers; `a` and `b` are database 1 of the servers
+/// `A` and `B`.
 const NODES: &str = "ABCDEab";
 
 #[derive(Clone, Copy)]
@@ -27,8 +28,9 @@ pub(crate) struct Scenario {
     /// The mean hold time. `pause_ms` is the mean pause before a client's next acquire.
     pub(crate) hold_ms: u64,
     pub(crate) pause_ms: u64,
-    /// Whether all clients begin within 20 ms after each multiple of the pause. Each of these
-    /// rounds counts as one contended acquire, which fails if no client gets the lock.
+    /// Whether all clients begin together, as under cron: within 20 ms after each multiple of
+    /// `pause_ms`. Each such round counts as one contended acquire, which fails if no client gets
+    /// the lock.
     pub(crate) is_cron: bool,
     /// One of these faults happens in each period, at a random time.
     pub(crate) faults: &'static [Fault],
@@ -38,7 +40,7 @@ pub(crate) struct Scenario {
 /// Clients with the same list, in the same location.
 #[derive(Clone, Copy)]
 pub(crate) struct Group {
-    /// Letters of [`NODES`].
+    /// The group's node list, as letters of [`NODES`].
     pub(crate) nodes: &'static str,
     /// The suffix of each host name.
     pub(crate) domain: &'static str,
@@ -71,7 +73,7 @@ pub(crate) enum Fault {
     Repeat,
 }
 
-/// A planted bug: the driver disables a part of the rule.
+/// A planted bug, with which the driver disables a part of R20.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Bug {
     RuleOff,
@@ -94,7 +96,7 @@ pub(crate) struct Metrics {
     pub(crate) contended: u64,
     /// Grants while a client of another group held the lock.
     pub(crate) two_holders: u64,
-    /// Attempts that failed as contended although they had a majority.
+    /// The number of attempts that had a majority, but failed as contended because of R20.
     pub(crate) vetoes: u64,
     pub(crate) warnings: u64,
     pub(crate) server_checks: u64,
@@ -163,7 +165,8 @@ struct Client {
     /// The first half of the client's nonces.
     id: [u8; 8],
     silent: NodeSet,
-    /// Nodes that have reported another digest. Only a planted bug reads this set.
+    /// The nodes that have reported a holder with a different node list. Only a planted bug reads
+    /// this set.
     suspects: NodeSet,
 }
 
@@ -187,7 +190,7 @@ struct World<'a> {
     nodes: [Server; NODES.len()],
     clients: Vec<Client>,
     calls: Vec<Call>,
-    /// The calls that acquire or hold.
+    /// The calls that are acquiring or holding the lock.
     open: Vec<usize>,
     next_holder_dies: bool,
 }
@@ -304,8 +307,9 @@ impl World<'_> {
             if self.bug == Some(Bug::NoVeto) {
                 hints.holder = None;
             } else if self.bug == Some(Bug::NeverHarmless) {
-                // Pretend that the other list has sixteen nodes. Our few nodes can never intersect
-                // all majorities of such a list, so it never counts as harmless.
+                // Pretend that the holder's list has sixteen nodes. Our few nodes can never overlap
+                // every majority of such a list, so the client never judges that list to be
+                // harmless.
                 hints.holder = Some(other | 0xF << 16);
             }
         }
@@ -356,8 +360,8 @@ impl World<'_> {
                 let is_veto =
                     matches!(cause, Cause::Contended { .. }) && tally.accepted.len() >= majority;
                 self.figures.vetoes += u64::from(is_veto);
-                // Plant this bug by ending the call. `with_free_attempts(0)` would also disable the
-                // retries after split votes.
+                // Plant `VetoNotRepeated` by ending the call here. Using `with_free_attempts(0)`
+                // instead would also disable the retries after split votes.
                 let gives_up = is_veto && self.bug == Some(Bug::VetoNotRepeated);
                 if gives_up || matches!(event, Event::Failed { .. }) {
                     self.finish(number);
@@ -368,8 +372,8 @@ impl World<'_> {
         }
     }
 
-    /// Queries the nodes' identities if the list needs a server check, which takes no time here.
-    /// Returns `true` if two nodes are the same server.
+    /// Returns `true` if the client finds that two of its nodes are the same server. It queries the
+    /// nodes' identities only if its list needs that check. The query takes no simulated time.
     fn is_refused(&mut self, number: usize) -> bool {
         let client = &mut self.clients[self.calls[number].client];
         if !client.list.needs_server_check() {
@@ -437,7 +441,7 @@ impl World<'_> {
         }
         let (answer, notified) = self.kernel.execute(&mut node.data, wall, id, &op);
         for waiter in notified {
-            // The waiter may have the node at another index in its list.
+            // Look up the node in the waiter's own list, where it may have a different index.
             let place = self.scenario.groups[self.group(waiter)].nodes.find(char::from(letter));
             let node = place.and_then(NodeId::new).expect("it has joined this node's queue");
             self.send(waiter, node, Due::Input(Input::Notification(node)));

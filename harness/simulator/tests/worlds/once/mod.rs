@@ -63,8 +63,9 @@ fn one_replica_runs_the_job_and_the_losers_of_the_race_do_not_fail() {
     }
 }
 
-/// Regression test for jitter: without jitter in the pauses, these seeds split the vote on every
-/// retry. On five nodes, the first split vote already leaves few requests in the budget.
+/// Regression test for jitter. Without jitter in the pauses, these seeds split the vote on every
+/// retry. On five nodes a replica cannot afford that: the first split vote already uses up most of
+/// its request budget.
 #[test]
 fn replicas_that_save_requests_do_not_stay_in_step() {
     for seed in [809_776_277_000_195, 1_057_874_007_000_003] {
@@ -73,8 +74,8 @@ fn replicas_that_save_requests_do_not_stay_in_step() {
     }
 }
 
-/// A replica exceeds its budget rather than leave the job undecided. That takes several split votes
-/// in a row, which are more likely with two nodes left.
+/// A replica exceeds its budget of 40 requests rather than leave the job undecided. It has to do so
+/// only after several split votes in a row, which are more likely if only two nodes respond.
 #[test]
 fn a_race_on_three_nodes_rarely_takes_more_than_forty_requests() {
     let percent_beyond = |fault, bug| {

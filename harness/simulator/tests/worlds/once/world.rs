@@ -25,7 +25,7 @@ pub(crate) struct Scenario {
     pub(crate) replicas: usize,
     /// The replicas begin within this time.
     pub(crate) spread_ms: u64,
-    /// 0 stands for a call without a wait.
+    /// How long a replica waits for the winner. 0 stands for a call without a wait.
     pub(crate) wait_ms: u64,
     pub(crate) keep: Duration,
     /// The round-trip time. Each message takes half of it, ±30%.
@@ -43,7 +43,7 @@ pub(crate) enum Fault {
     Down,
     /// The first node does not reply.
     Hang,
-    /// The first node is down, and the second node has the key of a run that has failed.
+    /// The first node is down, and the second node has a key left over from a failed run.
     Leftover,
     /// The first replica freezes permanently after it has sent its acquires.
     Frozen,
@@ -51,18 +51,20 @@ pub(crate) enum Fault {
     JobFails,
     /// The first winner crashes as its job begins.
     Crash,
-    /// All nodes are down for 4 s from the first grant of a claim.
+    /// All nodes go down for 4 s when the first claim is granted.
     OutageAtClaim,
-    /// The nodes run the first extension of a claim. For 4 s, all replies and the lock's further
-    /// commands are lost. The replica then finds its own keys when it inspects the nodes.
+    /// The nodes run the first extension of a claim, but then a 4 s outage loses all replies and
+    /// the lock's further commands. When the replica inspects the nodes afterwards, it finds its
+    /// own keys.
     LostExtension,
     /// All nodes are down for a second from the end of the job.
     OutageAtEnd,
     /// All nodes stall for the first 2 s.
     Stall,
-    /// All replicas but the first reach no node for 7 s.
+    /// For the first 7 s, only the first replica can reach the nodes.
     CutOff,
-    /// All replicas but the first reach no node from the end of their first attempt until 10 s.
+    /// The replicas other than the first lose contact with all nodes after their first attempt.
+    /// They regain it at 10 s.
     CutOffAfterAttempt,
     /// The last node has a loser's key as the job begins, and the first node hangs for 12 s from
     /// the end of the job.
@@ -93,8 +95,8 @@ pub(crate) enum Bug {
     /// for another winner's keys (`TrustsOwnKeys`).
     FailsWithClaim,
     TrustsOwnKeys,
-    /// A winner's keys expire exactly after `keep`, instead of outliving it by the length of a
-    /// claim.
+    /// A winner's keys expire exactly after `keep`. They should live longer than that, by the
+    /// length of a claim.
     NoSurplus,
     /// In an outage, a call without a wait fails immediately (`NoPatience`), or only after 10 s
     /// (`LongPatience`).
@@ -131,7 +133,8 @@ pub(crate) struct Outcome {
     pub(crate) max_requests: u64,
     /// How many nodes have the mark shortly before `keep` has passed, and shortly after.
     pub(crate) marks: [usize; 2],
-    /// Whether the winner has stopped retrying its unconfirmed mark, which a driver reports.
+    /// Whether the winner has stopped resending its "done" mark without a confirmation. A real
+    /// driver reports that.
     pub(crate) is_mark_unconfirmed: bool,
 }
 
@@ -183,7 +186,8 @@ impl Scenario {
         while let Some((number, due)) = world.kernel.advance() {
             match due {
                 Due::Command(command) => world.run_command(number, command),
-                // Only timers: this world has no notifications, and its replies have no hints.
+                // Treat every input as a timer. This world has no notifications, and its replies
+                // have no hints.
                 Due::Input(_) => world.input(number, Session::handle_timeout),
                 Due::Own(event) => world.handle(number, event),
             }
@@ -198,8 +202,8 @@ struct Replica {
     /// The number of the pending inspection. Replies to earlier inspections are dropped.
     look: u64,
     requests: u64,
-    /// The interval from the grant of the replica's claim until its release; unbounded if it never
-    /// releases.
+    /// When the replica's claim was granted, and when the replica released it. The interval has no
+    /// end if the replica never releases.
     won: Option<(u64, u64)>,
     mark: Option<(Marking, Token)>,
 }
@@ -236,7 +240,7 @@ enum Own {
     Reply(usize, CommandId, Reply),
     Extend(usize),
     Worked(usize),
-    /// The latest round of the mark has timed out.
+    /// The latest round of sending the "done" mark has timed out.
     MarkRound,
     /// The fills that were sent after a `MarkRound` have timed out, so the next round may begin.
     NextMark,

@@ -151,7 +151,8 @@ fn a_dead_poller_blocks_writers_for_a_second_and_readers_for_six() {
             measure("  canary", Scenario { bug: Some(Bug::PlacesNeverLapse), ..far(&groups) });
         assert!(canary.failed > 0);
 
-        // The poller has died at 150 ms, and the readers that arrive from 6.2 s on try only once.
+        // The poller dies at 150 ms, so its queue position has expired by 6.2 s. A reader that
+        // arrives then must get the lock with its only attempt.
         let reading = Group { is_reader: true, ..holder(9_000) };
         let once = Group { start_ms: 6_200, wait_ms: 0, ..readers(1, kind) };
         assert!(measure("  a reader after 6 s", far(&[reading, dead, once])).failed == 0);
@@ -169,8 +170,8 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
     use Fault::{Down, Hang, OtherList, Reorder, Restart, Skew};
     let mixed = ALL_KINDS.map(|kind| Group { step_ms: 50, ..writers(4, kind) });
     let mixed = [&[holder(1_000), readers(2, Http), readers(2, Listener)][..], &mixed].concat();
-    // Leave out the HTTP clients on five nodes. There, a budget of 40 requests leaves ten peeks at
-    // the queue, which is too few to outlast faults.
+    // Leave out the HTTP clients on five nodes. With that many nodes, their budget of 40 requests
+    // allows only ten peeks at the queue, which is too few to outlast faults.
     let unlimited: Vec<_> = mixed.iter().copied().filter(|group| group.kind != Http).collect();
     let pollers = [holder(1_000), writers(20, Http)];
     let one = [holder(5_000), writers(1, Http)];
@@ -192,7 +193,7 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
     let canary = Scenario { fault: Some(Hang), bug: Some(Bug::HalfBudget), ..far(&pollers) };
     assert!(!measure_rates("  canary", canary).fails_rarely());
 
-    // This limit is 1 in 500 of the calls over HTTP.
+    // Allow 30 calls to exceed 40 requests, which is 1 in 500 of the calls over HTTP.
     let rarely = 30;
     assert!(beyond_forty_requests <= rarely);
     let canary = Scenario { fault: Some(Down), bug: Some(Bug::DoubleBudget), ..far(&one) };
@@ -316,7 +317,7 @@ fn the_invariants_catch_planted_bugs() {
     assert!(with(Some(Bug::NeverLeaves), &in_vain).leftovers > 0);
 }
 
-/// The sums and extremes of all seeds. Dead clients do not count.
+/// Totals and extremes over all seeds. Clients that crash are not counted.
 #[derive(Debug, Default)]
 struct Metrics {
     /// The number of grants to each group.
@@ -345,7 +346,8 @@ impl Metrics {
         self.failed + self.overlaps + self.passes + self.leftovers == 0
     }
 
-    /// Lost races and vetoed attempts can use up a budget, so 3 % of the calls over HTTP may fail.
+    /// Returns `true` if only calls over HTTP have failed, and at most 3 % of those. Such a call
+    /// can use up its request budget on lost races, and on attempts that R20 vetoes.
     fn fails_rarely(&self) -> bool {
         self.failed == self.failed_over_http && self.failed <= 3 * self.calls_over_http / 100
     }
@@ -405,12 +407,14 @@ fn measure_seeds(count: u64, name: &str, scenario: Scenario<'_>) -> Metrics {
 
 fn is_affordable(scenario: &Scenario<'_>, call: &Call, waited_ms: u64) -> bool {
     let (group, nodes) = (scenario.groups[call.group], scenario.nodes as u64);
-    // Without a budget, a waiter still does not spin.
+    // Even a waiter without a request budget must not spin. Allow 20 requests per node, and one
+    // more for every 30 ms of waiting.
     let is_calm = call.requests <= nodes * (20 + waited_ms / 30);
     match group.kind {
         Http if scenario.bug == Some(Bug::DoubleBudget) => true,
         Http if group.wait_ms > 10_000 => call.requests <= 25 * nodes,
-        // Allow one extra round. The tests with five nodes and with faults check that it is rare.
+        // Allow one extra request per node. The tests with five nodes and with faults check that
+        // calls rarely need it.
         Http if nodes == 5 || scenario.fault.is_some() => call.requests <= 40 + nodes,
         Http => call.requests <= 40,
         Poller | Unreachable | Listener | Released => is_calm,

@@ -46,9 +46,10 @@ pub(crate) struct Group {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
-    /// A poller with the attempts and the budget of the edge driver.
+    /// A poller that makes as many attempts as the edge driver, within that driver's request
+    /// budget.
     Http,
-    /// A poller without a budget, as on a cluster.
+    /// A poller without a request budget, as on a Redis Cluster.
     Poller,
     /// A listener, which subscribes when it first has to wait.
     Listener,
@@ -81,7 +82,7 @@ pub(crate) enum Bug {
     ListenersFirst,
     OrderByArrival,
     PlacesNeverLapse,
-    /// The driver joins the queues only once after each attempt.
+    /// The driver joins the queues once after each attempt, and never renews its position.
     NoRenewal,
     /// The driver does not send the release that ends a wait.
     NeverLeaves,
@@ -106,7 +107,7 @@ pub(crate) struct Call {
     session: Session,
     /// The latest release with which the call has joined each node's queue.
     joins: [Option<Op>; MAX_NODES],
-    /// The time since which the call is in the queues of a majority.
+    /// When the call had joined the queues of a majority of the nodes; `None` until then.
     queued: Option<u64>,
 }
 
@@ -121,12 +122,12 @@ pub(crate) struct Outcome {
     pub(crate) calls: Vec<Call>,
     /// The times from a release to the next grant.
     pub(crate) hand_overs: Vec<u64>,
-    /// The number of grants that overlap a holder, unless both clients are readers.
+    /// The number of grants made while another client held the lock. Two readers do not count.
     pub(crate) overlaps: u64,
-    /// The number of grants that overtook a waiter. A waiter counts if it was already queued when
-    /// the granted call began, unless both are readers.
+    /// The number of grants that overtook a waiter which was already queued when the granted call
+    /// began. A reader that overtakes another reader does not count.
     pub(crate) passes: u64,
-    /// Keys and waiters that the nodes have after the last command.
+    /// The number of keys and waiters that are left on the nodes after the last command.
     pub(crate) leftovers: u64,
 }
 
@@ -193,7 +194,7 @@ struct World<'a, const R: usize, const W: usize> {
     nodes: [Node<R, W>; MAX_NODES],
     clients: Vec<Client>,
     outcome: Outcome,
-    /// When the lock was released, if it was not granted since.
+    /// When the lock was last released. `None` if it has been granted since.
     released: Option<u64>,
     last_command: u64,
 }

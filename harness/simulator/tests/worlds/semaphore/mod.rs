@@ -9,10 +9,10 @@ use world::{Bug, Call, Fault, Scenario, WAIT};
 use crate::kernel::MS;
 use crate::seed::seeds;
 
-/// A waiter is overtaken if a call that came this much later is served before it.
+/// A waiter counts as overtaken if another call is served first, although it began this much later.
 const OVERTAKEN_AFTER: u64 = 5_000 * MS;
-/// The number of calls that may violate a rule that is checked as a rate. Each transport gets about
-/// 30,000 calls, so this is 1 in 1,000.
+/// Some rules may be violated rarely; this is how many calls may violate each of them. Each
+/// transport gets about 30,000 calls, so this is 1 in 1,000.
 const RARE: usize = 30;
 /// The budget of HTTP requests per call, which is enough for five attempts.
 const BUDGET: u64 = 40;
@@ -147,7 +147,8 @@ fn holders(calls: &[Call], at: u64) -> usize {
 }
 
 fn is_overtaken(waiter: &Call, calls: &[Call]) -> bool {
-    // A waiter leaves its queues a few round trips before it times out.
+    // Count a failed waiter as queued only until 500 ms before its timeout, because it leaves its
+    // queues a few round trips early.
     let leaves_at = waiter.failed.map(|_| waiter.began + WAIT - 500 * MS);
     let Some(end) = waiter.granted.or(leaves_at) else { return false };
 

@@ -19,7 +19,7 @@ const NODES: usize = 3;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scenario {
     pub(crate) permits: usize,
-    /// The share of the time for which the calls need the permits.
+    /// The offered load, as a percentage of what the permits can serve.
     pub(crate) load_percent: u64,
     pub(crate) is_http: bool,
     pub(crate) round_trip_ms: u64,
@@ -33,7 +33,7 @@ pub(crate) enum Fault {
     LongJobs,
     /// The first node never replies.
     Hang,
-    /// Every tenth call dies if it is between two attempts after 400 ms.
+    /// Every tenth call crashes after 400 ms, if it is between two attempts at that time.
     Deaths,
 }
 
@@ -65,7 +65,8 @@ pub(crate) struct Call {
     /// When the call failed, and how long a permit had been free at that time.
     pub(crate) failed: Option<(u64, u64)>,
     pub(crate) requests: u64,
-    /// Whether the call got a permit for which a clearly earlier call was queued.
+    /// Whether the call got a permit although a call that began clearly earlier was in that
+    /// permit's queue.
     pub(crate) has_jumped_its_queue: bool,
     is_dead: bool,
 }
@@ -90,8 +91,8 @@ impl Scenario {
         });
         let job = if self.permits > 8 { 2_000 * MS } else { 500 * MS };
         let mean = if self.fault == Some(Fault::LongJobs) { job * 157 / 100 } else { job };
-        // Add one and a half round trips to each job: a permit stays taken for that long between
-        // two jobs.
+        // Compute the mean time between two calls. Add one and a half round trips to the job's
+        // duration, because a permit stays taken for that long between two jobs.
         let gap = (mean + self.round_trip_ms * MS * 3 / 2) * 100 / self.load_percent;
         let (mut at, mut tasks) = (0, Vec::<Option<Pin<Box<dyn Future<Output = ()>>>>>::new());
         for call in 0..world.borrow().calls.len() {
@@ -132,8 +133,8 @@ impl<'a> Caller<'a> {
     async fn run(self, job: u64) {
         let (search, work) = {
             let World { scenario, quorum, kernel, calls, .. } = &mut *self.world.borrow_mut();
-            // Start with one request per node, which a real call spends on comparing the number of
-            // permits.
+            // Start the count at one request per node. A real call spends those requests on
+            // checking that clients agree on the number of permits.
             (calls[self.call].began, calls[self.call].requests) = (kernel.now(), NODES as u64);
             let dice = &mut kernel.dice;
             let only_polls = scenario.is_http || scenario.bug == Some(Bug::NeverQueues);
@@ -227,8 +228,8 @@ struct World {
     scenario: Scenario,
     quorum: Quorum,
     kernel: Kernel<Own>,
-    /// For each permit, its key on each node. `used_at` is when a command last saw a key for that
-    /// permit.
+    /// The nodes' data, indexed by permit and then by node. `used_at` has, for each permit, the
+    /// last time at which a command saw a key.
     nodes: Vec<[Node; NODES]>,
     used_at: Vec<u64>,
     calls: Vec<Call>,
@@ -274,7 +275,8 @@ impl World {
         }
         let (lock, quorum) = (self.locks.len(), self.quorum);
         self.locks.push(Lock { call, permit, waits_since, session, result: None });
-        // On sockets, clients remember a node that hangs.
+        // Collect the nodes that hang, because a client on sockets remembers which nodes are
+        // unresponsive.
         let silent = quorum.nodes().iter().filter(|node| self.hangs(*node)).collect();
         // Use a random nonce, because a lock derives its retry delays from its nonce.
         let nonce = (u128::from(self.kernel.dice.next()) << 64 | lock as u128).to_be_bytes();
@@ -298,7 +300,8 @@ impl World {
     }
 
     fn has_earlier_waiter(&self, winner: &Lock) -> bool {
-        // Joining a queue, leaving it and taking a permit each need a few round trips.
+        // Allow a margin in each comparison below: joining a queue, leaving it and taking a permit
+        // each need a few round trips.
         let margin = (10 + 4 * self.scenario.round_trip_ms) * MS;
         let now = self.kernel.now();
 
