@@ -21,12 +21,13 @@ const FRAGMENT_BYTES: usize = 12;
 
 /// The words that mark a variable's name as a secret. The variable `PWD` matches too, but is exempt
 /// because its value is a path.
-const SECRET_WORDS: [&str; 6] = ["AUTH", "KEY", "KEYS", "PASS", "PWD", "SSHPASS"];
+const SECRET_WORDS: [&str; 8] = ["AUTH", "DBPASS", "KEY", "KEYS", "PASS", "PW", "PWD", "SSHPASS"];
 /// These words also mark a secret at the end of a word, as in `PGPASSWORD`, and in the plural.
-const SECRET_SUFFIXES: [&str; 7] =
-    ["APIKEY", "CREDENTIAL", "PASSPHRASE", "PASSWD", "PASSWORD", "SECRET", "TOKEN"];
+const SECRET_SUFFIXES: [&str; 8] =
+    ["APIKEY", "CREDENTIAL", "PASSPHRASE", "PASSWD", "PASSWORD", "SECRET", "SECRETKEY", "TOKEN"];
 /// The last words of settings that only describe a secret, such as `TOKEN_FILE`.
-const SETTING_WORDS: [&str; 7] = ["DIR", "FILE", "NAME", "PATH", "PREFIX", "TIMEOUT", "TTL"];
+const SETTING_WORDS: [&str; 10] =
+    ["DIR", "FILE", "HOST", "MODE", "NAME", "PATH", "PORT", "PREFIX", "TIMEOUT", "TTL"];
 /// Name endings in which `KEY` does not mean a secret. Reports have to be able to name the keys of
 /// locks.
 const PUBLIC_KEYS: [&str; 3] = ["CACHE_KEY", "LOCK_KEY", "PUBLIC_KEY"];
@@ -119,7 +120,9 @@ fn is_secret_name(name: &str) -> bool {
 
     let is_setting = words.last().is_some_and(|last| SETTING_WORDS.contains(last));
     let is_public_key = PUBLIC_KEYS.iter().any(|ending| name.ends_with(ending));
-    if is_setting || is_public_key {
+    // `AUTH_URL` and `TOKEN_URL` name a service, whereas `SECRET_URL` says that it is a secret.
+    let is_address = words.last() == Some(&"URL") && !name.contains("SECRET");
+    if is_setting || is_public_key || is_address {
         return false;
     }
 
@@ -149,11 +152,14 @@ mod tests {
 
     #[test]
     fn the_name_of_a_variable_decides_whether_it_is_secret() {
-        for name in ["PGPASSWORD", "db_pass", "MYSQL_PWD", "API_KEY_2", "REDISCLI_AUTH", "SECRETS"]
-        {
+        let secret = "PGPASSWORD db_pass dbPass DB_PW MYSQL_PWD API_KEY_2 REDISCLI_AUTH SECRETS \
+                      SECRETKEY SECRET_URL";
+        for name in secret.split(' ') {
             assert_eq!(hide(name, "made-up!", "a made-up! b"), "a *** b", "{name}");
         }
-        for name in ["HOME", "LOCK_KEY", "KEY_PREFIX", "TOKEN_FILE", "GIT_AUTHOR", "BYPASS"] {
+        let public = "HOME LOCK_KEY KEY_PREFIX TOKEN_FILE GIT_AUTHOR BYPASS AUTH_MODE AUTH_URL \
+                      AUTH_REDIS_HOST";
+        for name in public.split(' ') {
             assert_eq!(hide(name, "made-up!", "a made-up! b"), "a made-up! b", "{name}");
         }
     }

@@ -177,15 +177,20 @@ fn a_plan_is_rejected_if_its_faults_miss_the_only_server_of_a_client() {
 
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
-fn a_client_that_does_not_start_without_nodes_leaves_nobody_untested() {
+fn a_client_that_blocks_without_nodes_leaves_nobody_untested() {
     let folder = TempDir::new().expect("a folder");
     let connect = "socket_timeout=0.4)\n";
     let block = "    try: node.ping()\n    except redis.ConnectionError: time.sleep(600)\n";
-    let source = example().replace(connect, &format!("{connect}{block}"));
+    let in_init = example().replace(connect, &format!("{connect}{block}"));
+    let handler = "    except redis.RedisError";
+    let block = "    except redis.ConnectionError: time.sleep(600)\n";
+    let in_acquire = example().replace(handler, &format!("{block}{handler}"));
 
-    let args = ["live", "--smoke", "--scenario=calm", "--", &python(), "-c", &source];
-    let text = text(&harness(folder.path(), &args));
-    assert!(text.contains("\nuntested  The rule `nobody` was skipped"), "{text}");
+    for source in [in_init, in_acquire] {
+        let args = ["live", "--smoke", "--scenario=calm", "--", &python(), "-c", &source];
+        let text = text(&harness(folder.path(), &args));
+        assert!(text.contains("\nuntested  The rule `nobody` was skipped"), "{text}");
+    }
 }
 
 #[test]

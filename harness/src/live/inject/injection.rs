@@ -104,6 +104,9 @@ impl<'a> Injection<'a> {
             FaultKind::Crash { .. } if targets_clients => Ok(self.kill_clients().await),
             FaultKind::Crash { keep } => self.crash_nodes(keep).await,
             FaultKind::Pause if targets_clients => Ok(self.pause_clients().await),
+            FaultKind::Pause if self.nodes.is_empty() && !self.link_ids.is_empty() => {
+                Err(injection_error("the plan", &"a pause needs a node or a client, not a link"))
+            }
             FaultKind::Pause => self.pause_nodes().await,
             FaultKind::Cut { direction } => Ok(self.cut_links(direction).await),
             FaultKind::Slow { by_us } => Ok(self.delay_links(by_us).await),

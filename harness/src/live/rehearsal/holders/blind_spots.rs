@@ -137,7 +137,10 @@ impl Lock<'_> {
         };
 
         let is_delete = |logged: &&LoggedCommand| {
-            logged.seen >= first && (logged.command.is("DEL") || logged.command.is("UNLINK"))
+            // A deletion that finds no key may be a test's cleanup, after a fault took the lock.
+            let has_found_no_key = matches!(logged.answer, Some(Answer::Integer(0)));
+            let is_plain = logged.command.is("DEL") || logged.command.is("UNLINK");
+            logged.seen >= first && is_plain && !has_found_no_key
         };
         self.commands.iter().any(is_delete) && !self.tokens.iter().any(|it| it.has_known_end())
     }
@@ -251,6 +254,7 @@ mod tests {
     #[test]
     fn a_lock_whose_second_holder_would_go_unnoticed_is_named() {
         // Steps are 10 ms apart. The text after `>` is what a poll finds, and `LOSE` is a fault.
+        // A command replies `OK`, unless `= 0` follows it.
         for (history, expected) in [
             ("SET k a NX > a; LOSE > -", None),
             ("DEL k; SET k a NX > a; LOSE > -", None),
@@ -259,6 +263,7 @@ mod tests {
             ("SET k a NX > a; LOSE > -; PING; PING; PING; SET k b NX > b", None),
             ("SET k a NX > a; LOSE > -; SET k b NX > b; DEL k > -; DEL k", Some(PlainDelete)),
             ("SET k a NX; DEL k", Some(PlainDelete)),
+            ("SET k a NX > a; LOSE > -; GET k; DEL k = 0", None),
             ("SET k a NX > a; GET k; UNLINK k > -", Some(PlainDelete)),
             ("SET k a NX > a; EVAL renew 1 k a; PING; DEL k > -", Some(PlainDelete)),
             ("SET k a NX > a; LOSE > -; SET k a NX > a; EVAL free 1 k a > -", Some(SameValue)),
@@ -279,7 +284,10 @@ mod tests {
             for (step, text) in (1..).zip(history.split("; ")) {
                 let at = ms(10 * step);
                 let (command, value) = text.split_once(" > ").unwrap_or((text, ""));
-                let answer = Some(Answer::Status("OK".to_owned()));
+                let (command, answer) = match command.strip_suffix(" = 0") {
+                    Some(command) => (command, Some(Answer::Integer(0))),
+                    None => (command, Some(Answer::Status("OK".to_owned()))),
+                };
                 log.push(LoggedCommand { answer, ..LoggedCommand::passed(at, command) });
 
                 let seen = match value {
