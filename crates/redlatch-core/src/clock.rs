@@ -30,7 +30,7 @@ impl NodeClock {
     /// Records that `node` showed `node_millis` when the client's wall clock showed `unix_micros`.
     /// Ideally, pass the midpoint between sending the command and receiving the reply.
     pub fn observe(&mut self, node: NodeId, unix_micros: u64, node_millis: u64) {
-        // The node rounds down to milliseconds, which loses 500 µs on average.
+        // Add 500 µs, which the node loses on average by rounding down to milliseconds.
         let node_micros = node_millis.saturating_mul(1_000).saturating_add(500);
         if let Some(ahead) = self.ahead.get_mut(node.index()) {
             *ahead = node_micros.wrapping_sub(unix_micros).cast_signed();

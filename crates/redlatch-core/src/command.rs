@@ -95,7 +95,7 @@ pub(crate) enum Kind {
     /// A repair (R22). It has the round number of the renewal that caused it.
     Repair,
     Release,
-    /// A query for a poller's standing. Only a session sends it; a lock never sees it.
+    /// A query for a poller's status in the queue. Only a session sends it; a lock never sees it.
     Peek,
 }
 
@@ -143,8 +143,8 @@ pub enum Op {
         /// The queue position of a client that still waits for the lock. Pass it on unchanged.
         ///
         /// In a session started with [`acquire_on`](crate::Session::acquire_on), it also carries
-        /// the waiting mode: the release may only query the client's standing, or announce that the
-        /// client has stopped waiting.
+        /// the waiting mode: the release may only query the client's status in the queue, or
+        /// announce that the client has stopped waiting.
         position: Option<QueuePosition>,
     },
 }
@@ -214,6 +214,6 @@ pub struct Hints {
     pub may_have_had_token: bool,
     /// The wall clock of a node that has rejected an acquire, in milliseconds since 1970.
     pub node_millis: Option<u64>,
-    /// The waiter's standing in the queue, if the node treats it as a poller.
+    /// The waiter's status in the queue, if the node treats it as a poller.
     pub standing: Option<Standing>,
 }

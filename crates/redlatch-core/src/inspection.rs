@@ -182,7 +182,9 @@ impl Replacement {
 }
 
 /// Returns `true` if an attempt can have missed its quorum only because replies were late. That is
-/// so if no node has `failed`, or if a majority of the `nodes` has `accepted` by now.
+/// the case if no node has failed, or if a majority has accepted by now.
+///
+/// Each argument is a number of nodes.
 #[must_use]
 pub const fn is_late(nodes: usize, accepted: usize, failed: usize) -> bool {
     failed == 0 || accepted > nodes / 2

@@ -112,9 +112,9 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("NO_KEY", Negative(-2)),
         ("TOKEN_DIGITS", Number(TOKEN_DIGITS as u64)),
         ("NONCE_DIGITS", Number(NONCE_DIGITS)),
-        // A nonce begins with its client's id.
+        // The length of a client's id, which is the first half of each of its nonces.
         ("CLIENT_DIGITS", Number(NONCE_DIGITS / 2)),
-        // A client's id begins with a digest of its list of nodes.
+        // The length of the node list's digest, with which a client's id begins.
         ("DIGEST_DIGITS", Number(8)),
         ("ATTEMPT_AT", Number(NONCE_DIGITS + 1)),
         ("RESERVED", Text(RESERVED_MARK.as_bytes())),

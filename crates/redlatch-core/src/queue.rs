@@ -15,8 +15,11 @@ pub struct QueuePosition {
     waiting: Option<Waiting>,
 }
 
-/// A client's waiting mode, which a [`Session`](crate::Session) sends to a node in a release. Each
-/// number is how long the mode applies, in milliseconds.
+/// Tells a node how a client waits for a lock.
+///
+/// A release command also updates the client's entry in the node's queue, so a
+/// [`Session`](crate::Session) sends this mode with its releases. The `u16` in a variant is a
+/// duration: the mode applies for that many milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[doc(hidden)]
 pub enum Waiting {
@@ -25,7 +28,7 @@ pub enum Waiting {
     Polls(u16),
     /// The client cannot join the queue, but keeps new readers out.
     Outside(u16),
-    /// The client only queries its standing. This release deletes nothing.
+    /// The client only queries its status in the queue. This release deletes nothing.
     Peeks,
     /// The client is not waiting, however many attempts it has made.
     Leaves,

@@ -61,7 +61,7 @@ impl Retry {
     /// documentation use too.
     pub const MAX_DELAY: Duration = Duration::from_millis(200);
 
-    /// How many attempts are free by default: enough to settle a split vote among a dozen clients.
+    /// How many attempts are free by default: enough to resolve a split vote among a dozen clients.
     pub const FREE_ATTEMPTS: u8 = 8;
 
     /// Creates a policy with one attempt, which is retried only after a split vote.

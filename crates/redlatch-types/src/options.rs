@@ -261,14 +261,15 @@ impl Options {
         self.max_attempts
     }
 
-    /// Returns `true` if the application has set the delays between attempts.
+    /// Returns `true` if the application has set delays between attempts that differ from the
+    /// defaults.
     #[doc(hidden)]
     pub fn has_delays(&self) -> bool {
         self.delays.is_some_and(|delays| delays != (Retry::MIN_DELAY, Retry::MAX_DELAY))
     }
 
-    /// Returns the shortest delay between attempts, if the application [has set
-    /// it](Self::has_delays).
+    /// Returns the shortest delay between attempts, or `None` unless the delays [differ from the
+    /// defaults](Self::has_delays).
     #[doc(hidden)]
     pub fn min_delay(&self) -> Option<Duration> {
         self.delays.filter(|_| self.has_delays()).map(|(min, _)| min)

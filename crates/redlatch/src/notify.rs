@@ -77,10 +77,10 @@ impl Subscription {
         self.generation.load(Ordering::Relaxed) != Self::CLOSED
     }
 
-    /// Returns `true` if the subscription is open and leads to the node's current server.
+    /// Returns `true` if the subscription is open and connected to the node's current server.
     ///
-    /// If the node's command connection was replaced, the subscription may be broken as well, or
-    /// lead to a former primary, so this ends the subscription.
+    /// Also ends the subscription if the node's command connection has been replaced. The
+    /// subscription's own connection may then be broken too, or still go to a former primary.
     fn is_current(&self, node: &Node) -> bool {
         match self.generation.load(Ordering::Relaxed) {
             Self::CLOSED => false,

@@ -41,7 +41,7 @@ fn suggest_with_program_at(args: &[OsString], index: usize) -> Option<String> {
             reasons.push("put '-- sh' before '-c'");
             new_args.extend(["--".into(), "sh".into()]);
         }
-        // No program begins with a dash, so this is the wrong place to split.
+        // Don't suggest `--` before this argument: it begins with a dash, so it is not a program.
         Some(flag) if flag.starts_with('-') => return None,
         Some(_) => {
             reasons.push("put '--' before the command");

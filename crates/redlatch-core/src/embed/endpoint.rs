@@ -105,7 +105,7 @@ struct Entry {
     /// The lock's Redis key: the key prefix, followed by the resource.
     key: String,
     outcome: Option<Result<Lease, Error>>,
-    /// Whether the application still owns the lock: it has neither released it nor handed it over.
+    /// Whether the application still owns the lock. `false` after a release or a handover.
     is_owned: bool,
     /// Whether `Session::is_quiet` has been `true` at any time since the acquire was decided. The
     /// flag stays set when the session later retries a release.

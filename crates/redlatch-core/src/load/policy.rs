@@ -70,10 +70,10 @@ pub struct Sample {
 ///
 /// **Outages.** A timeout says nothing about the link's capacity, so it does not change the size.
 /// Instead the window is *throttled*: [`limit`](Self::limit) drops to a few probe attempts, until
-/// the first reply restores it. An outage is *spurious* if a reply ends it before it is confirmed.
-/// After a spurious outage on a distant link, the next outage must be confirmed before the limit
-/// drops. Such a link may stall intermittently, and throttling would stop the attempts just when
-/// they can succeed.
+/// the first reply restores it. An outage is *spurious* if a reply arrives before the outage is
+/// confirmed. After a spurious outage on a distant link, the next outage must be confirmed before
+/// the limit drops. Such a link may stall intermittently, and throttling would stop the attempts
+/// just when they can succeed.
 ///
 /// **Order.** If callers have deadlines, a FIFO queue is metastable: after a hang, it starts only
 /// calls that are about to be cancelled, and never drains (Bronson et al., "Metastable Failures in
@@ -170,7 +170,8 @@ impl Policy {
         }
     }
 
-    /// Returns `true` if `lane` may take a slot, given the slots that each lane has `used`.
+    /// Returns `true` if `lane` may take a slot. `used` is the number of slots in use by first
+    /// attempts and by retries.
     #[must_use]
     pub const fn has_room(&self, lane: Lane, used: [u32; 2]) -> bool {
         let [first, retries] = used;
@@ -351,8 +352,8 @@ impl Policy {
     }
 
     /// Records that a new call has found no attempt in flight. The nodes may have recovered
-    /// unnoticed while the client was idle, so this ends the outage, unless an attempt has just
-    /// failed.
+    /// unnoticed while the client was idle, so any recorded outage ends now, unless an attempt has
+    /// just failed.
     pub fn on_idle(&mut self, now: Instant) {
         if self.outage.is_some_and(|outage| now >= outage.stale_at) {
             self.end_outage(now);
@@ -420,9 +421,10 @@ fn fitting_size(sample: Sample, target_nanos: u64, latency_nanos: u64) -> u32 {
 impl Link {
     const fn bounds(self) -> Bounds {
         match self {
-            // A node runs 512 acquires in 10 ms.
+            // A node runs 512 acquires in 10 ms, so even a full window of `max` attempts completes
+            // within the node timeout.
             Self::Sockets => Bounds { probes: 8, min: 4, initial: 32, max: 512 },
-            // The commands of 64 attempts fit into one request.
+            // Keep the window fixed at 64 attempts, whose commands fit into one request.
             Self::Pipelines => Bounds { probes: 16, min: 64, initial: 64, max: 64 },
             // An invocation of a Cloudflare Worker has at most six connections at a time, so
             // further requests would spend their node timeout waiting. See "Simultaneous outgoing
@@ -469,7 +471,7 @@ mod tests {
             }
         }
         let sizes = [300; 15].map(round_trip);
-        // 300 calls a second need 90 slots.
+        // At 300 ms per round trip, the window needs at least 90 slots for 300 calls a second.
         assert!(sizes[14] >= 90, "{sizes:?}");
     }
 }

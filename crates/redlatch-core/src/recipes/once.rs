@@ -487,7 +487,8 @@ impl Contest {
         grace_ends_at.min(self.first_failure.plus_nanos(self.keep_nanos))
     }
 
-    /// Returns the delay before the next request, if the contest has `left` nanoseconds to go.
+    /// Returns the delay before the next request. `left` is the contest's remaining time, in
+    /// nanoseconds.
     fn delay_nanos(&self, left: u64, max_delay: u64, random: u8) -> u64 {
         let is_scarce = self.spare_requests <= SPREAD_REQUESTS;
         let even = if is_scarce { left / u64::from(self.spare_requests.max(1)) } else { 0 };

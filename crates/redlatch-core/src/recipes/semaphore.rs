@@ -126,7 +126,7 @@ impl Search {
         }
     }
 
-    /// Raises the default budget of a search over HTTP, by this many `requests`.
+    /// Adds `requests` to the default request budget of a search over HTTP.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_extra_requests(mut self, requests: Option<u32>) -> Self {
@@ -170,7 +170,7 @@ impl Search {
         self.replied.len() >= self.quorum.majority()
     }
 
-    /// Decides the next step, when this much of the wait has `elapsed`.
+    /// Decides the next step. `elapsed` is how long the call has waited so far.
     pub fn next(&mut self, elapsed: Duration) -> Step {
         match mem::replace(&mut self.phase, Phase::Trying) {
             Phase::Start => {

@@ -68,7 +68,7 @@ pub(crate) struct Waiter {
     /// for its backoff.
     turns: u8,
     /// Whether `take_turn` has scheduled the next attempt. While this is set, further reports of
-    /// the standing are ignored.
+    /// the poller's status in the queue are ignored.
     has_turn: bool,
     pace: Pace,
 }
@@ -319,7 +319,7 @@ impl Waiter {
         self.has_turn = false;
 
         // Postpone a poller's next attempt to two round trips from now or later. That gives the
-        // nodes time to reply to the join with the poller's standing.
+        // nodes time to reply to the join with the poller's status in the queue.
         let replied_at = now.plus_nanos(2 * self.pace.round_trip_nanos);
         let awaits_standing = self.polls(lock) && !lock.config().retry().is_counted();
         if awaits_standing && replied_at < wait.wait_deadline {

@@ -669,8 +669,8 @@ impl Oracle {
     /// Checks which queues the lock is in after a failed attempt (R18).
     ///
     /// If the lock has a queue position and keeps waiting for a holder, it must be queued on every
-    /// node that it listens to. If it waits for another reason, or has stopped waiting, it must not
-    /// be queued anywhere.
+    /// node that it listens to. A lock that waits for another reason, or has stopped waiting, must
+    /// not be queued anywhere.
     fn check_wait(&mut self, now: u64, event: &Event) -> Check {
         self.wait = None;
         let Event::Retrying { at, cause, .. } = event else { return self.check_left("given up") };

@@ -162,7 +162,8 @@ pub(crate) enum What {
     QueuePosition {
         since: Option<u64>,
     },
-    /// A notification from one node, possibly a node that the lock does not have.
+    /// A notification from `node`. The index may be outside the lock's quorum, and the lock must
+    /// then ignore the notification.
     Call {
         node: u8,
     },

@@ -104,7 +104,8 @@ impl Peer {
     }
 
     /// Sends a command again after its connection broke. The first send may have run, and commands
-    /// are not idempotent, so this corrects replies that the first send may have caused.
+    /// are not idempotent. This function therefore corrects a reply that may only reflect the
+    /// effect of the first send.
     async fn replay(
         &self,
         purpose: Purpose,

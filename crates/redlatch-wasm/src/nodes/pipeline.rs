@@ -99,7 +99,7 @@ impl Pipeline {
         });
     }
 
-    /// Returns `true` if a request with this many commands may be sent now.
+    /// Returns `true` if a request may be sent now. `commands` is the number of commands in it.
     fn has_room(&self, commands: usize) -> bool {
         let max = if commands < MAX_PIPELINE { MAX_OPEN_REQUESTS } else { self.max_full.get() };
         self.is_urgent.get() || self.open.get() < max

@@ -18,7 +18,7 @@ const SLOTS: u64 = 64;
 pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Option<Instant> {
     config.renewal()?;
 
-    // The core renews when a third of the validity is used up.
+    // The renewal interval is a third of the validity, because that is when the core renews.
     let interval = u64::try_from(config.validity().as_nanos() / 3).ok()?;
     let slot = (interval / SLOTS).max(1);
 

@@ -42,8 +42,8 @@ use crate::{clock, sync};
 /// late by that whole time. With this check, a loss is reported at most this long after the machine
 /// resumes. (`is_valid` is correct immediately.)
 const CLOCK_CHECK: Duration = Duration::from_millis(250);
-/// Under load, the event loop sleeps for at most this long after a pass. Callers can then leave
-/// their changes to the loop without having to wake it.
+/// Under load, the event loop sleeps for at most this long after a scheduler pass. Callers can then
+/// leave their changes to the loop without having to wake it.
 const BUSY_CHECK: Duration = Duration::from_millis(1);
 
 /// Whether a caller waits for a result after its change. Only a caller that waits can run a
@@ -56,14 +56,15 @@ pub(super) enum CallerKind {
     /// pass.
     ///
     /// One exception: a caller that adopts a lease is `Awaiting` too, but returns without waiting.
-    /// If it has deferred a pass, the next caller or the event loop runs that pass.
+    /// If it has deferred a scheduler pass, the next caller or the event loop runs that pass.
     Awaiting,
     /// The caller has resumed after the yield of a deferred pass, and changes nothing.
     Yielded,
 }
 
 impl CallerKind {
-    /// Returns the number of pending changes at which this caller runs the pass immediately.
+    /// Returns the number of pending changes at which this caller runs the scheduler pass
+    /// immediately.
     const fn write_threshold(self) -> usize {
         match self {
             // Write as soon as half a batch is pending, so that the nodes work on one half while
@@ -87,7 +88,8 @@ enum Pass {
     AfterYield,
     /// The event loop, which this caller has to wake.
     WakeLoop,
-    /// This caller does nothing: a pass is already scheduled, or has already handled all changes.
+    /// This caller does nothing: a scheduler pass is already scheduled, or has already handled all
+    /// changes.
     Scheduled,
 }
 
@@ -122,7 +124,7 @@ impl State {
     fn next_pass(&self, caller: CallerKind) -> Pass {
         let changes = self.scheduler.changes();
         match self.loop_state {
-            // Nothing is left to do: another thread has run the pass during the yield.
+            // Nothing is left to do: another thread has run the scheduler pass during the yield.
             _ if changes == 0 && caller == CallerKind::Yielded => Pass::Scheduled,
             _ if changes >= caller.write_threshold() => Pass::Now,
             LoopState::Awake | LoopState::Closed => Pass::Scheduled,
@@ -136,7 +138,7 @@ impl State {
     }
 
     /// Returns `true` if the event loop is asleep, and would wake up too late for the next timer.
-    /// This happens when a caller runs a pass that sets an earlier timer.
+    /// This happens when a caller runs a scheduler pass that sets an earlier timer.
     fn would_oversleep(&self) -> bool {
         let LoopState::Asleep { until, .. } = self.loop_state else { return false };
         self.scheduler.next_timer().is_some_and(|at| at < until.unwrap_or(Instant::MAX))
@@ -152,7 +154,7 @@ enum LoopState {
         /// Whether the timer fires within [`BUSY_CHECK`].
         wakes_soon: bool,
     },
-    /// The loop is about to run a pass.
+    /// The loop is about to run a scheduler pass.
     Awake,
     /// The runtime has ended.
     Closed,
@@ -221,8 +223,8 @@ impl Runner {
         let result = change(&mut state.scheduler);
         let mut pass = state.next_pass(caller);
         if pass == Pass::Now && is_thread_ending() {
-            // Leave the pass to the event loop, whatever `next_pass` says: an exiting thread cannot
-            // enter the runtime.
+            // Leave the scheduler pass to the event loop, whatever `next_pass` says: an exiting
+            // thread cannot enter the runtime.
             pass = Pass::WakeLoop;
         }
 
@@ -231,8 +233,8 @@ impl Runner {
         let serves_others = pass == Pass::Now && state.scheduler.changes() > 1;
         let needs_loop = match pass {
             Pass::Now => {
-                // Enter the engine's runtime, so that the pass spawns its tasks there, and not on
-                // the caller's runtime.
+                // Enter the engine's runtime, so that the scheduler pass spawns its tasks there,
+                // and not on the caller's runtime.
                 let _context = self.handle.enter();
                 self.run_pass(&mut state.scheduler);
                 state.would_oversleep()
@@ -272,12 +274,12 @@ impl Runner {
             runner.change_as(CallerKind::Yielded, |_| ());
         };
 
-        // On a multi-thread runtime, spawn the pass, so that the caller's own task does not yield.
-        // After a `yield_now`, the tokio worker wakes the task itself, which puts the task into the
-        // worker's LIFO slot (`Context::defer` and `schedule_local` in `multi_thread/worker.rs`,
-        // 1.54). If the worker first runs another task that blocks, no other worker can steal ours,
-        // and the caller would stall although its result is ready. `flush_lifo_slot` says when this
-        // workaround can be removed.
+        // On a multi-thread runtime, spawn the scheduler pass, so that the caller's own task does
+        // not yield. After a `yield_now`, the tokio worker wakes the task itself, which puts the
+        // task into the worker's LIFO slot (`Context::defer` and `schedule_local` in
+        // `multi_thread/worker.rs`, 1.54). If the worker first runs another task that blocks, no
+        // other worker can steal ours, and the caller would stall although its result is ready.
+        // `flush_lifo_slot` says when this workaround can be removed.
         match multi_thread_runtime() {
             Some(runtime) => drop(runtime.spawn(pass)),
             None => pass.await,
@@ -321,7 +323,7 @@ impl Runner {
                 false
             });
 
-            // Run the pass here, so that the guards show the loss when this returns.
+            // Run the scheduler pass here, so that the guards show the loss when this returns.
             self.run_pass(scheduler);
         });
         lost
@@ -424,8 +426,8 @@ fn is_thread_ending() -> bool {
 /// Unlocks the mutex, writes the commands of the last pass, and returns the results of that pass,
 /// which are sent on drop.
 ///
-/// Writing and waking callers take longer than the pass itself, so they happen outside the mutex,
-/// where they block no other thread.
+/// Writing and waking callers take longer than the scheduler pass itself, so they happen outside
+/// the mutex, where they block no other thread.
 fn unlock_and_flush(mut state: MutexGuard<'_, State>) -> Results {
     let (results, sockets) = state.scheduler.take_output();
     drop(state);
@@ -438,8 +440,8 @@ fn unlock_and_flush(mut state: MutexGuard<'_, State>) -> Results {
 /// waits forever.
 ///
 /// It drops all locks, which aborts their tasks, and tells their callers and guards that the client
-/// is closed. It also sends the results of the last pass. Unlike a pass, it does so with the mutex
-/// locked.
+/// is closed. It also sends the results of the last scheduler pass. Unlike a pass, it does so with
+/// the mutex locked.
 struct CloseOnDrop(Arc<Runner>);
 
 impl Drop for CloseOnDrop {

@@ -40,7 +40,7 @@ type Registering = Shared<BoxFuture<'static, ()>>;
 
 /// The replies to one query that was sent to several nodes.
 struct Round {
-    /// The reply of each node, by index. Empty if the node did not reply.
+    /// The reply of each node, by index. An entry is empty if its node did not reply.
     texts: Vec<Vec<u8>>,
     /// The nodes that replied, even if only with an error.
     reached: NodeSet,

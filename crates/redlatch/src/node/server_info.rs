@@ -16,7 +16,7 @@ use crate::diagnostic::{Problem, Property};
 /// The oldest Redis that the scripts are tested with. This version also has ACL permissions for
 /// pub/sub channels.
 const MIN_VERSION: [u32; 3] = [6, 2, 0];
-/// Before this Redis, scripts write in spite of `min-replicas-to-write` (redis/redis#10160).
+/// The first Redis version whose scripts obey `min-replicas-to-write` (redis/redis#10160).
 const MIN_VERSION_FOR_REPLICAS: [u32; 3] = [6, 2, 7];
 
 /// The `INFO` of each server behind a node: one, or the primaries of a cluster.

@@ -50,7 +50,7 @@ impl SlotMap {
 }
 
 impl Node {
-    /// Returns the number of the shard that has `key`, or 0 if the node has no known shards.
+    /// Returns the number of the shard that owns `key`, or 0 if the node has no known shards.
     pub(crate) fn shard_of(&self, key: &[u8]) -> usize {
         lock(&self.slots).shard_of(key)
     }

@@ -21,8 +21,8 @@ impl Redlatch {
     /// that case, returns `None`.
     ///
     /// With [`Options::wait`], it first waits until the job is done or the wait has elapsed.
-    /// Without that option, it skips a running job. During an outage it retries for 10 s or half of
-    /// `keep`, whichever is less.
+    /// Without that option, it skips a running job. If it has no wait and meets an outage, it
+    /// retries for 10 s or half of `keep`, whichever is less.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
     /// the nodes remember the run. Make it longer than any replica can be late, including clock

@@ -25,8 +25,9 @@ use crate::{clock, inspect};
 /// Each permit is a lock, such as `exports#1`. Waiters have no strict order: with a few more
 /// workers than permits, new calls can overtake a waiter until its wait ends.
 ///
-/// A waiter finds a free permit with one `MGET`. Without that ACL permission, or on a Redis Cluster
-/// without a hash tag, it tries all permits once a second.
+/// A waiter finds a free permit by reading all permits with one `MGET`. If the ACL denies `MGET`,
+/// or if the name has no hash tag on a Redis Cluster, the waiter instead tries all permits once a
+/// second.
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     redlatch: Redlatch,

@@ -564,9 +564,9 @@ impl PlantedLock {
 
     /// Returns the id that an extension would have if the lock sent it to `node` right `now`.
     ///
-    /// Only a `Lock` can create ids, so this starts an extension on a copy of the lock. The real
-    /// lock accepts any id that carries its token, and counts the validity from the time in that
-    /// id.
+    /// Only a `Lock` can create ids, so this function starts an extension on a copy of the lock.
+    /// The real lock accepts any id that carries its token, and counts the validity from the time
+    /// in that id.
     fn forge_id_of_new_extension(&self, now: Instant, node: NodeId) -> Option<CommandId> {
         // Fail the current extension first, because a lock runs only one at a time.
         let mut copy = self.client.lock;

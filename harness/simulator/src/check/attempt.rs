@@ -154,7 +154,8 @@ fn max_attempt_time(limits: &Limits, number: u32, waited: u64) -> u64 {
     if number == 1 { limits.ttl } else { limits.ttl.min(wait_left) }
 }
 
-/// Returns `true` if an acquire may begin attempt `number`, counted from 1, after it has `waited`.
+/// Returns `true` if an acquire may begin attempt `number`, counted from 1. `waited` is how long
+/// the acquire has waited so far.
 fn is_attempt_allowed(limits: &Limits, number: u32, waited: u64) -> bool {
     if number > limits.max_attempts {
         return false;

@@ -133,7 +133,7 @@ impl Checker {
     }
 }
 
-/// Returns `true` if `verdict` follows from `sightings`, which has `None` for a node that did not
+/// Returns `true` if `verdict` follows from `sightings`. An entry is `None` if its node did not
 /// reply.
 fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majority: usize) -> bool {
     let answers = || sightings.iter().flatten();

@@ -25,8 +25,8 @@ pub(super) struct Promises {
 /// One node's statements about the key.
 #[derive(Clone, Copy, Debug, Default)]
 struct Promise {
-    /// The time until which the node has promised to keep the key; `None` without a standing
-    /// promise.
+    /// The time until which the node has promised to keep the key; `None` if no promise is in
+    /// force.
     kept_until: Option<u64>,
     /// When the node last reported that the key is gone.
     withdrawn_at: Option<u64>,
@@ -170,7 +170,7 @@ impl Checker {
 }
 
 impl ClientView {
-    /// Returns for how much longer the client's lease has to last.
+    /// Returns how much longer the client's lease has to last.
     fn guaranteed_time_left(&self, client_time: u64) -> u64 {
         let promised = self.attempt.promises.time_left(self.limits.majority, client_time);
         if self.limits.must_connect {
@@ -204,7 +204,7 @@ impl Promises {
         self.by_node[node].probation.is_some()
     }
 
-    /// Returns for how much longer a majority keeps the key. If three nodes keep it for 90, 70 and
+    /// Returns how much longer a majority keeps the key. If three nodes keep it for 90, 70 and
     /// 40 ms, then two of them keep it for 70 ms.
     fn time_left(&self, majority: usize, client_time: u64) -> u64 {
         let mut longest_first = self.by_node.map(|promise| promise.time_left(client_time));

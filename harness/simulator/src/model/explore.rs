@@ -17,7 +17,7 @@ use crate::system::{ModelClient, ModelNode, Shipped, System};
 
 /// The number of states that a thread takes at a time.
 const CHUNK_SIZE: usize = 64;
-/// A level with fewer states is not worth a second thread.
+/// A level with fewer states is explored on one thread, because a second is not worth its cost.
 const MIN_PARALLEL_LEVEL: usize = 512;
 
 /// The limits of a search.

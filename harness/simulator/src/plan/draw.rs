@@ -204,7 +204,8 @@ fn draw_node_timeout_ms(dice: &mut Dice, latency_us: u32, ttl_ms: u32) -> u32 {
     timeout_ms.max(two_round_trips_ms).max(MIN_NODE_TIMEOUT_MS)
 }
 
-/// Draws for how long a restarted node does not vote. The lossy profile has no such guard.
+/// Draws the restart guard: the time during which a restarted node does not vote. The lossy profile
+/// has no such guard.
 fn draw_restart_guard_ms(dice: &mut Dice, profile: Profile, ttl_ms: u32) -> Option<u32> {
     let has_guard = profile != Profile::Lossy && dice.chance(600);
     if !has_guard {

@@ -39,7 +39,7 @@ fn simpler_shapes(plan: &Plan, candidates: &mut Vec<Plan>) {
         }
     };
 
-    // A shorter run.
+    // Try shorter runs.
     for eighths in [1, 2, 4, 6, 7] {
         add(&|shape| shape.horizon_ms = shape.horizon_ms * eighths / 8);
     }

@@ -26,7 +26,7 @@ const MAX_WAIT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The capacity of a node's queue: two entries for each worker.
 const QUEUE_CAPACITY: usize = 2 * MAX_WORKERS;
-/// Workers with even and with odd numbers run on different hosts.
+/// The number of hosts. Even-numbered workers run on one, and odd-numbered workers on the other.
 const HOSTS: usize = 2;
 /// The time at the start that is not measured, because the queue is still forming.
 const WARM_UP: u64 = SECOND;
@@ -386,7 +386,7 @@ impl Simulation {
         }
 
         let Acquisition { lock, timer, .. } = &mut self.acquisitions[id];
-        // A lock stores at most one event, so this needs no loop.
+        // Poll only once, because a lock stores at most one event.
         let event = lock.poll_event();
         // Add a timer only if it is earlier than the current one. Timers cannot be cancelled, so a
         // stale timer still fires, which a lock tolerates.

@@ -393,7 +393,7 @@ impl<S: System> World<'_, S> {
         let client = usize::from(name.client);
 
         match keys {
-            // Clients count their acquires from 1, so this matches the key of any acquire.
+            // Clients count their acquires from 1, so `> 0` matches the key of any acquire.
             Keys::All => name.acquire > 0,
             Keys::SinceRecovery => {
                 let before =

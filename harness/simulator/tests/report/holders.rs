@@ -1,5 +1,5 @@
 //! Tests that a timeline shows "two holders" only where there really were two. The tests cover the
-//! whole path from a history to its picture.
+//! whole path from a history to the drawing in `timeline.html`.
 
 use std::fs;
 use std::process::Command;
@@ -50,7 +50,7 @@ fn a_client_that_crashed_before_the_page_begins_is_no_holder() {
     assert_ne!(with_two_holders("alive", &[canary]), "");
 }
 
-/// Returns the files of the cases whose pictures show two holders, one per line.
+/// Returns the files of the cases whose timelines show two holders, one per line.
 fn with_two_holders(name: &str, cases: &[Case]) -> String {
     let folder = folder(&format!("holders_{name}"));
     let mut node = Command::new("node");

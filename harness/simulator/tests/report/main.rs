@@ -1,4 +1,5 @@
-//! Tests the artefacts of a run: the files in the folder, the picture, and the page's behaviour.
+//! Tests the report of a run: the files in its folder, and the drawing and behaviour of the page
+//! `timeline.html`.
 
 mod browser;
 mod files;

@@ -314,7 +314,8 @@ impl<'a> Reporter<'a> {
         self.write_junit(&CaseResult::Unknown { why })
     }
 
-    /// Writes the JUnit report, in which each pending run has `pending_result`.
+    /// Writes the JUnit report. Runs that are still pending are listed with the result
+    /// `pending_result`.
     fn write_junit(&self, pending_result: &CaseResult) -> Result<(), Error> {
         let cases = self.results.test_cases(pending_result);
         self.flags.output.write_junit(self.results.subcommand, cases)

@@ -623,7 +623,8 @@ fn delete_foreign_key(server: &dyn Node, key: &str) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Ends the rules, and reports on how many commands they fired. Empty if none has fired.
+/// Deactivates the proxy `rules`. Returns evidence that states the number of commands that they
+/// have affected, or no evidence if that number is zero.
 fn release_rules(rules: &[Rule]) -> Evidence {
     rules.iter().for_each(Rule::release);
 

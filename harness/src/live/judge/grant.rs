@@ -1,8 +1,8 @@
 //! The times of a successful acquire or extension, and what the judge can conclude from them.
 //!
-//! A client reports for how long its lock is valid, but the harness reads that report with a delay.
-//! So the lease seems to end later than it does for the client. If the proxies saw when a majority
-//! of nodes replied, that time bounds the error. For a reported validity of 490 ms:
+//! A client reports how long its lock is valid, but the harness reads that report with a delay. So
+//! the lease seems to end later than it does for the client. If the proxies saw when a majority of
+//! nodes replied, that time bounds the error. For a reported validity of 490 ms:
 //!
 //! ```text
 //! requested_at  majority_at  reported_at             earliest_end()  valid_until
@@ -78,7 +78,7 @@ impl Grant {
         }
     }
 
-    /// Returns for how long the client or the harness could not run during the call.
+    /// Returns how long the client or the harness could not run during the call.
     fn suspended_time(self, record: &ScaledRecord<'_>, client: usize) -> Duration {
         record.suspended_time(client, self.requested_at..self.reported_at)
     }

@@ -38,7 +38,7 @@ pub(super) struct Home {
     generation: u32,
     /// The length of the append-only file at the last start or change of the fsync policy.
     ///
-    /// With `appendfsync no`, only this much survives a simulated power loss.
+    /// With `appendfsync no`, only these bytes survive a simulated power loss.
     baseline_bytes: u64,
     /// When the server last stopped, by the server's clock. `None` while it runs.
     stopped_at: Option<SystemTime>,
@@ -180,7 +180,7 @@ impl Fsync {
             Self::Always => ("yes", "always"),
             Self::EverySecond => ("yes", "everysec"),
             Self::Never => ("yes", "no"),
-            // Without an AOF the policy has no effect, so this is just the default of Redis.
+            // Without an AOF the policy has no effect, so keep Redis's default, `everysec`.
             Self::Off => ("no", "everysec"),
         };
         [("appendonly", append_only), ("appendfsync", policy)]

@@ -83,7 +83,7 @@ impl Plan {
         with_strictest_profile(trial)
     }
 
-    /// Returns for how long the run continues after the faults have been triggered.
+    /// Returns how long the run continues after the faults have been triggered.
     fn length_after_cue_us(&self) -> u64 {
         let Work { during_ms, after_ms, .. } = self.work;
         let fault_ends = self.faults.iter().map(|fault| micros(fault.at_ms) + micros(fault.for_ms));
@@ -211,7 +211,8 @@ impl CueTimes {
 /// Runs `trial` until client 0 has got a lock from all nodes, and has held it until it expired.
 /// Ignores acquires up to `from_us`.
 ///
-/// Simulated clients act at random, so this searches for an acquire that happens to go like this:
+/// Simulated clients act at random, so this function searches for an acquire that happens to go
+/// like this:
 ///
 /// ```text
 ///                  Acquire                Read                        Lost

@@ -24,7 +24,7 @@ use crate::live::scenario::{MIN_HOLD_MS, RANDOM, Scenario, Sizes};
 use crate::plan::{Direction, FaultKind, Shrinker, Target};
 
 const FAULTS_PER_PLAN: RangeInclusive<usize> = 2..=4;
-/// Two holders require at least two clients.
+/// The minimum number of clients. With only one, a run could never show two holders.
 const MIN_CLIENTS: u8 = 2;
 
 /// Returns plans of two to four faults that overlap, which every Redlock client should survive.

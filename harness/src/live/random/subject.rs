@@ -279,7 +279,8 @@ fn combine_verdicts(verdicts: Vec<Result<Run, RunError>>) -> Result<Vec<Run>, Ru
     Err(RunError::Unknown(messages.join("\n")))
 }
 
-/// Writes a pass to standard error, with the first warning of each kind and the skipped checks.
+/// Tells the user on standard error that `run` has passed, with the first warning of each kind and
+/// the skipped checks.
 fn show_pass(run: &Judged) {
     if let Verdict::Untested(_) = run.verdict(Rigor::Declared) {
         return;

@@ -384,7 +384,7 @@ const fn blocks_node(fault: &Fault) -> bool {
     fault.for_ms > 0 && matches!(fault.kind, Crash { .. } | Cut { .. } | Pause | ReadOnly | Refuse)
 }
 
-/// Runs the program, and has `observer` poll the keys that it uses.
+/// Runs the program, while `observer` polls the keys that the program uses.
 ///
 /// Returns `None` if the program was killed, because it timed out or was cancelled.
 ///

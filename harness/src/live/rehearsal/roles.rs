@@ -91,7 +91,8 @@ impl Roles {
         }
     }
 
-    /// Records the keys that match a pattern as locks, and returns the first of them.
+    /// Classifies each of `keys` that matches one of `self.patterns` as a presumed lock. Returns
+    /// the first matching key, or `None` if no key matches.
     fn record_matching_keys(&mut self, mut keys: Vec<String>) -> Option<String> {
         keys.retain(|key| self.patterns.iter().any(|pattern| matches_pattern(pattern, key)));
         for key in &keys {

@@ -213,13 +213,13 @@ impl Scenario {
         SCENARIOS.iter().find(|scenario| scenario.name == name)
     }
 
-    /// Returns whether the scenario can run on this many nodes with these abilities.
+    /// Returns whether the scenario can run on `nodes` nodes that have the given `abilities`.
     #[must_use]
     pub fn is_possible(&self, abilities: &[node::Ability], nodes: u8) -> bool {
         self.fits(nodes) && self.needs.iter().all(|ability| abilities.contains(ability))
     }
 
-    /// Returns whether the scenario can run on this many nodes. If it needs an even number, it may
+    /// Returns whether the scenario can run on `nodes` nodes. If it needs an even number, it may
     /// leave one node out.
     #[must_use]
     pub const fn fits(&self, nodes: u8) -> bool {

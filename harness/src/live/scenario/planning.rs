@@ -93,7 +93,7 @@ impl Scenario {
             (1, short_pause_ms)
         };
 
-        // Each phase has room for a few holds.
+        // Make each phase long enough for a few holds.
         let before_ms = ttl_ms / 4;
         // `during_ms` is only a minimum: the fault phase lasts until all faults have ended. If
         // client 0 is `Slow` or `Careless`, the faults aim at just one of its locks, so half a ttl

@@ -27,8 +27,8 @@ pub(super) struct KeyInterval<'a> {
     pub(super) sighting: &'a Sighting,
 }
 
-/// The node that a polled server stood for from the clients' point of view, and for how long. After
-/// a failover, the replica stands for node 0.
+/// The node that a polled server acted as for the clients, and the time during which it did. After
+/// a failover, the replica acts as node 0.
 struct Role {
     node: usize,
     during: Range<Duration>,
@@ -88,7 +88,8 @@ impl<'a> Traffic<'a> {
         intervals
     }
 
-    /// Returns the role of a polled server, or `None` for a replica that never took over.
+    /// Returns which node the polled `server` acted as, and during which time. Returns `None` if
+    /// `server` is the replica of node 0, and no failover has promoted it.
     fn role_of(&self, server: usize) -> Option<Role> {
         // The only server after the nodes is the replica of node 0.
         let is_replica = server >= usize::from(self.plan.shape.nodes);

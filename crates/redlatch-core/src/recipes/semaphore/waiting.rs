@@ -20,9 +20,12 @@ const READS_BEFORE_LEAVING: [u32; 2] = [2, 8];
 
 #[derive(Clone, Debug)]
 pub(super) enum Waiting {
-    /// On sockets, there is no request budget. The call joins the nodes' queues for two permits. A
-    /// queue is ordered by arrival time, and a release hands the permit to the first waiter. The
-    /// call also keeps reading, to find free permits and queues that move faster.
+    /// The call waits in the queues of two permits, which the nodes keep. A queue is ordered by
+    /// arrival time, and a release hands the permit to the first waiter. The call also keeps
+    /// reading the state of all permits, to find a free one or a queue that moves faster.
+    ///
+    /// This variant has no request budget. It is chosen on sockets, and also over HTTP if the wait
+    /// is zero. A call with a zero wait joins no queue.
     InQueues {
         /// For each queue, the call may leave once it has made this many reads in total.
         stays_until: [u32; 2],

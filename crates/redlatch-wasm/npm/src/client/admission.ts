@@ -213,8 +213,8 @@ async function acquire(
 }
 
 /**
- * Returns `true` if the call bypasses its lock's line: it is a reader, has `maxAttempts`, or has
- * already waited in a semaphore's line.
+ * Returns `true` if the call bypasses its lock's line: the call is a reader, sets the `maxAttempts`
+ * option, or has already waited in a semaphore's line.
  */
 function skipsLine({ options, extras }: Call): boolean {
     return !!(options.maxAttempts || options.shared) || extras.since !== undefined;
@@ -234,7 +234,7 @@ function timeOfAttempts(call: Call): number {
     return maxAttempts * ((nodeTimeout ?? validate(call)) + retryDelay[1]);
 }
 
-/** Returns the error for a call that got no slot. It has `votes` if the cause is an outage. */
+/** Returns the error for a call that got no slot. `votes` is set if the cause is an outage. */
 function notAdmitted(
     { context, names, options: { signal }, extras }: Call,
     votes: readonly Vote[] | undefined,

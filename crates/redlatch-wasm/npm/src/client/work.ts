@@ -64,8 +64,8 @@ export async function runWork<T>(
 
     // Track the state in `isAborted`, because the `aborted` getter below cannot call the original
     // getter. Before the compatibility date 2022-01-31 (flag
-    // `workers_api_getters_setters_on_prototype`), workerd has `aborted` on the instance, where our
-    // getter overwrites it. See "the work's signal aborts in a Worker from before 2022" in
+    // `workers_api_getters_setters_on_prototype`), workerd defines `aborted` on the instance, where
+    // our getter overwrites it. See "the work's signal aborts in a Worker from before 2022" in
     // edge.test.js.
     let isAborted = false;
     const abort = (reason: unknown): void => {

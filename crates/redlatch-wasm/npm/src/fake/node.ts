@@ -79,9 +79,10 @@ export class MemoryNode implements Node {
 
         const reply = this.#scripts.run(sha1, keys, args);
 
-        // A client that has lost the competition for a job sends `INSPECT`, and so does the
-        // application's `inspect`. Tell them apart by the number of keys: unless the client is
-        // `plain`, `inspect` also reads the fence, which is a second key.
+        // Pass the reply through `asWinner` only if the `INSPECT` comes from a `once` call that has
+        // failed to claim its job. The application's `inspect` runs the same script, and should see
+        // the real ttl. Tell the two apart by the number of keys: `once` sends one, whereas
+        // `inspect` also sends the fence key, unless the client is `plain`.
         const isRival = sha1 === INSPECT && keys.length === 1 && this.#runs.has(key);
         return isRival ? asWinner(reply) : reply;
     }

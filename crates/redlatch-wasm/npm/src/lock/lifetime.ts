@@ -44,7 +44,7 @@ export class Lifetime {
     isBackground = false;
     /** The timer that wakes the module. */
     timer: Timer | undefined;
-    /** Callbacks to run when the lock is settled. */
+    /** Callbacks to run when the lock has ended, and no release is left to retry. */
     readonly #onSettled: (() => void)[] = [];
     readonly #sender: Sender;
     readonly #waitUntil: LockOptions["waitUntil"];

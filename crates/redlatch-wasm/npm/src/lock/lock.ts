@@ -142,7 +142,10 @@ export class Lock {
         return traced(this.#hold.release());
     }
 
-    /** `await using`: releases. Rejects with `LostError` if the lock was lost before. */
+    /**
+     * Releases the lock at the end of an `await using` scope. Rejects with `LostError` if the lock
+     * was lost before the release.
+     */
     async [Symbol.asyncDispose](): Promise<void> {
         // An unconfirmed release does not change the result of the work.
         await this.release().catch(ignore);

@@ -27,7 +27,7 @@ export function firstKey(args: readonly string[]): string | undefined {
 }
 
 /**
- * Returns `true` if a replica has rejected a write. For a script, Redis 6.2 has `READONLY` in the
+ * Returns `true` if a replica has rejected a write. For a script, Redis 6.2 puts `READONLY` in the
  * middle of an `ERR` (redis/redis-py#3443), and GLIDE writes `ReadOnly:`. Matching only the first
  * word would miss both, and the client would stay with a former primary.
  */

@@ -107,7 +107,7 @@ export class Window {
     /**
      * Takes a slot for a call of this `lock`, and waits if none is free. The wait ends without a
      * slot at the `deadline`, when the signal aborts, or when the nodes have been unavailable for
-     * `maxOutage` ms.
+     * `maxOutage` ms. Even with a later `deadline`, the wait lasts at most `MAX_ADMISSION` ms.
      */
     enter(
         lane: Lane,

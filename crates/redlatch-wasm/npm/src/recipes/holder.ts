@@ -52,6 +52,6 @@ export async function holder(redlatch: Client, resource: string): Promise<Holder
     const name = announced.find((text) => text);
     if (!name) return undefined;
 
-    // Fences are the time of the grant in µs, or a little more.
+    // Derive `since` from the fence, which is the time of the grant in µs, or a little more.
     return { name: printable(name), ...(fence > 0 && { since: new Date(fence / 1000) }) };
 }

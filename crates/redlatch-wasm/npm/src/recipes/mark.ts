@@ -176,8 +176,8 @@ class Mark {
 
     /**
      * Stores the mark if the job's own work has released the lock, or has handed it over. The token
-     * is then not ours to replace, so this uses `SET NX`. Resolves to `true` if a majority of the
-     * nodes was still free, and has stored the mark.
+     * is then not ours to replace, so the mark is written with `SET NX`. Resolves to `true` if a
+     * majority of the nodes was still free, and has stored the mark.
      */
     async afterRelease(): Promise<boolean> {
         await this.#lock.hold.release().catch(ignore);
@@ -276,7 +276,7 @@ class Mark {
             if (!isDenied(context.core, nodeError(error))) throw error;
         }
 
-        // Without that script, extend the key, and then replace its value.
+        // Fallback for a node that denies `MARK`: extend the key, and then replace its value.
         await run(EXTEND);
         const nonce = token.slice(0, -DONE_MARK.length);
         const isStored = await replace(context, node, name, nonce + DONE_MARK, nonce);

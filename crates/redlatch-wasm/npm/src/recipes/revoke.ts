@@ -153,7 +153,7 @@ export async function replace(
         if (!isDenied(context.core, nodeError(error))) throw error;
     }
 
-    // Without that script, read the key, and then write it.
+    // Fallback for a node that denies `REPLACE`: read the key, and then write it.
     const { holder, remaining } = (await inspectNode(context, node, name)) ?? {};
     if (holder === undefined) throw timeoutError();
 

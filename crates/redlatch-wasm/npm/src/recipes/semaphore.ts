@@ -47,14 +47,20 @@ const CALL_ENDED = "the call is over";
  * At most N holders at a time, each with a fence. Each permit is a lock, such as `exports#1`. All
  * clients must use the same number of permits.
  *
- * A waiter finds a free permit with one `MGET`. Without that ACL permission, or on a Redis Cluster
- * without a hash tag, it tries all permits once a second.
+ * A waiter finds a free permit by reading all permits with one `MGET`. If the ACL denies `MGET`, or
+ * if the name has no hash tag on a Redis Cluster, the waiter instead tries all permits once a
+ * second.
  *
- * Over HTTP, waiters are not queued in order. If other clients beat a waiter to a permit a few
- * times, it makes one last attempt at the end of its wait, which can fail although another permit
- * is free. Without `MGET`, it tries all permits only at the start and the end of its wait, and one
- * permit at least every 5 s. It does not retry the cleanup after a failed attempt, so if an outage
- * begins just then, that permit can stay taken until its ttl ends.
+ * Over HTTP, each call has a limited budget of requests. To stay within it, a waiter behaves
+ * differently:
+ *
+ * - It polls instead of joining a queue, so waiters are not served in order.
+ * - If other clients beat it to a permit a few times, it makes one last attempt at the end of its
+ *   wait. That attempt can fail although another permit is free.
+ * - If `MGET` is unavailable, it tries all permits only at the start and the end of its wait. In
+ *   between, it tries one permit at least every 5 s.
+ * - It does not retry the cleanup after a failed attempt. If an outage begins during the cleanup,
+ *   the permit can stay taken until its ttl ends.
  */
 export class Semaphore {
     readonly #redlatch: Client;

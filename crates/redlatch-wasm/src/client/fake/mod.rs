@@ -109,8 +109,8 @@ impl Fake {
         self.executor.block_on(pin!(test))
     }
 
-    /// Completes after this much virtual time, and at least 1 ms. Meanwhile, locks are renewed or
-    /// expire.
+    /// Completes after `duration` of virtual time, but at least 1 ms. Meanwhile, locks are renewed
+    /// or expire.
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + use<> {
         self.client.runtime.sleep(duration)
     }

@@ -59,7 +59,9 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         for (index, taken) in self.actions(entry).iter().enumerate() {
             let mut next = *state;
             next.clients[client] = taken.next;
-            // Record now which grants precede the acquire, to check its fence when it is granted.
+            // An acquire's fence is checked against the grants that happened before the acquire
+            // began. So compute the client's fence floor from those grants now. When the acquire is
+            // granted, its fence must exceed that floor.
             if taken.action == Action::Acquire && self.checks_fences(Invariant::FenceOrder) {
                 next.fence_floors[client] = self.fence_floor(state, client);
             }

@@ -127,8 +127,8 @@ pub(crate) struct Outcome {
     pub(crate) ends: Vec<End>,
     /// The number of replicas that wrongly skipped the job.
     ///
-    /// Skipping it as running is wrong unless some replica had won the job and was still going to
-    /// run it. Skipping it as done is wrong unless some replica had finished it.
+    /// Skipping a job as running is wrong unless some replica had won the job and was still going
+    /// to run it. Skipping a job as done is wrong unless some replica had finished the job.
     pub(crate) baseless_skips: usize,
     pub(crate) max_requests: u64,
     /// How many nodes have the mark shortly before `keep` has passed, and shortly after.

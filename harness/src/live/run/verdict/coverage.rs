@@ -134,7 +134,7 @@ fn must_outlast_lock(run: &FinishedRun<'_>, fault: &Fault) -> bool {
 
 /// Returns `true` if a majority still had a key of client 0 shortly before that client resumed.
 fn has_lock_survived_pause(record: &Record, resumed_at: Duration) -> bool {
-    // After the keys expire, another client needs some time to take the lock.
+    // Allow an eighth of the ttl for another client to take the lock after the keys expire.
     let takeover_time = record.ttl / 8;
 
     let nodes_with_key = record.count_nodes_with(|state| {
