@@ -20,8 +20,8 @@ const FIXED_POINT_ONE: u64 = 1 << FRACTION_BITS;
 /// The rate of a correct clock, in parts per million.
 const TRUE_RATE_PPM: i64 = 1_000_000;
 const MAX_RATE_PPM: i64 = 100 * TRUE_RATE_PPM;
-/// Readings beyond this are over a century away. They count as never reached, so that no arithmetic
-/// overflows.
+/// Readings beyond this are over a century away. `when` returns `NEVER` for them, so that no
+/// arithmetic overflows.
 const MAX_REACHABLE_READING: u64 = u64::MAX / 4;
 
 /// A clock that is piecewise linear in true time.

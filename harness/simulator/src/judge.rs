@@ -117,9 +117,9 @@ impl Lock {
         let mut broken = Vec::new();
 
         if let Some(fence) = fence {
-            // Date this grant `delay` into the future, so that it only counts against other grants
-            // from then on. A grant that really came first may be recorded up to `delay` after this
-            // one.
+            // Set the grant's time to `now + delay`, so that other grants are compared with it only
+            // from then on. Grants are recorded late: one that really came first may be recorded up
+            // to `delay` after this one.
             let at = now + self.tolerance.delay;
             let grant = Grant { at, client, fence, is_shared: false };
             broken.extend(self.judge_fence(now, &grant, is_lease_valid));
@@ -148,7 +148,7 @@ impl Lock {
 
         // I4: the fence exceeds all fences that were granted before this acquire began.
         let acquire = self.pending.iter().find(|acquire| acquire.client == grant.client);
-        // Without a call of `ask`, the acquire counts as beginning now.
+        // If the caller has not called `ask`, assume that the acquire began now.
         let began = acquire.map_or(now, |acquire| acquire.began);
         let floor = self.fences.largest_before(began);
         if let Some(broken) = self.fences.judge_order(grant, floor) {
@@ -371,7 +371,8 @@ impl Fences {
     }
 
     /// Forgets the grants before `time`, except the one with the largest fence. If a forgotten
-    /// fence is granted again, the order checks still catch it.
+    /// fence is granted again, it is smaller than the fence that was kept, so the order checks
+    /// still catch it.
     fn forget_before(&mut self, time: Duration) {
         let Some(largest) = self.largest_before(time) else { return };
         let is_obsolete = |grant: &Grant| grant.at < time && grant.fence < largest.fence;

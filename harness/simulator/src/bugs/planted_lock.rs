@@ -282,7 +282,7 @@ impl PlantedLock {
         let is_extension = matches!(op, Op::Extend { .. });
 
         match (self.bug, reply) {
-            // A reply to an old command counts for the latest one.
+            // Deliver a reply to an old command as if it were the reply to the latest one.
             (LockBug::AnyReply, _) => {
                 let latest_id = self.latest_attempt.id_for(node).unwrap_or(id);
                 self.deliver(now, latest_id, reply);
@@ -292,7 +292,7 @@ impl PlantedLock {
                 self.deliver(now, latest_id, reply);
             }
 
-            // One node's acceptance counts for others too.
+            // Deliver one node's acceptance as if other nodes had sent it too.
             (LockBug::HalfIsEnough, Reply::Accepted { .. }) if is_for_latest_attempt => {
                 self.deliver_first_acceptance_twice(now, id, reply);
             }
@@ -367,7 +367,8 @@ impl PlantedLock {
         }
 
         if self.bug == LockBug::EndlessNotifications {
-            // A lock that has just subscribed makes an attempt, so pretend to subscribe again.
+            // A lock makes an attempt whenever it has just subscribed to notifications. Trigger
+            // that attempt by pretending to unsubscribe and subscribe again.
             self.client.lock.handle_listening(now, NodeSet::EMPTY);
             self.client.lock.handle_listening(now, NodeSet::first(MAX_NODES));
         }
@@ -554,8 +555,8 @@ impl PlantedLock {
 
     /// Delivers the acceptance of an extension so that its validity counts from `now`.
     fn deliver_extension_as_if_sent_now(&mut self, now: Instant, id: CommandId, reply: Reply) {
-        // Deliver the reply twice: the forged id makes the lease too long, and the real id is
-        // needed because only it counts as a vote.
+        // Deliver the reply twice. The forged id makes the lease too long. The real id is needed
+        // too, because only a reply with that id counts towards the extension's majority.
         if let Some(forged_id) = self.forge_id_of_new_extension(now, id.node()) {
             self.deliver(now, forged_id, reply);
         }

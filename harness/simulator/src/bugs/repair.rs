@@ -9,8 +9,8 @@ use crate::model::RepairBug;
 use crate::model::RepairModel::{Alone, Guarded, Revoked, Unguarded};
 
 pub(super) const BUGS: &[Entry] = &[
-    // The reply to a repair is no promise: a second repair finds the first repair's token, and does
-    // not extend the key.
+    // The reply to a repair does not promise that the key lives for another ttl: a second repair
+    // finds the first repair's token, and is accepted without extending the key.
     bug("P1", "the reply to a repair counts as a promise")
         .in_repair(Alone, RepairBug::ReplyIsPromise)
         .found_by(Invariant::Witness, Model(|| Alone.bounds())),

@@ -26,8 +26,8 @@ pub(super) struct Attempt {
     pub(super) token: Option<Token>,
     /// How long each node has promised to keep the attempt's key.
     pub(super) promises: Promises,
-    /// The time until which a reader waits for all nodes to accept. After that, a majority is
-    /// enough.
+    /// The time until which a reader waits for all nodes to accept, so that it learns the fence of
+    /// the other readers. After this time, a majority is enough.
     pub(super) awaits_all_nodes_until: u64,
     /// Whether the client has sent a seal: a second round, which raises the nodes to one fence.
     pub(super) has_sealed: bool,
@@ -93,17 +93,18 @@ impl Checker {
         }
     }
 
-    // When a session has to stop acquiring (I11): when it has used up its budget of commands, or
-    // when nodes *deny access*, for example because the password is wrong. Retrying does not help
-    // against a denial, so an acquire must end as soon as the remaining nodes cannot form a
-    // majority.
+    // Two things force an acquire to stop (I11). The client may have a *budget*, a maximum number
+    // of commands per acquire, and use it up. Or nodes may *deny access*, for example because the
+    // password is wrong. Retrying does not help against a denial, so an acquire must end as soon as
+    // the remaining nodes cannot form a majority.
 
     /// Sets the maximum number of commands that the client may send for one acquire.
     pub(crate) fn set_max_commands(&mut self, client: usize, max_commands: u32) {
         self.clients[client].session.max_commands = Some(max_commands);
     }
 
-    /// Counts a command with `token`, and checks that the budget allows it.
+    /// Charges a command with `token` to its acquire, and checks that the acquire stays within
+    /// `max_commands`.
     pub(super) fn charge_to_budget(&mut self, client: usize, now: TrueTime, token: &Token) {
         let view = &mut self.clients[client];
         // Charge only the latest acquire. An earlier one may still be cleaning up.
@@ -137,10 +138,12 @@ impl Checker {
 }
 
 impl ClientView {
-    /// Returns `true` if `token` is newer than all earlier tokens. On a new connection, the
-    /// commands of earlier attempts may be sent late.
+    /// Returns `true` if a request with `token` begins a new attempt, because the token is newer
+    /// than all earlier ones. An older token can still appear: on a new connection, the commands of
+    /// earlier attempts may be sent late.
     fn is_new_attempt(&self, token: &Token) -> bool {
-        // The names of tokens sort by their acquire, and then by their attempt.
+        // `TokenName` orders one client's tokens by their acquire number, and then by their attempt
+        // number.
         let name = TokenName::of(token);
         let latest_name = self.attempt.token.as_ref().map(TokenName::of);
         let is_of_current_acquire = name.acquire >= self.latest_acquire;
@@ -172,9 +175,10 @@ fn is_attempt_allowed(limits: &Limits, number: u32, waited: u64) -> bool {
 pub(super) struct SessionView {
     /// The nodes that denied access in their latest reply.
     pub(super) denied: NodeSet,
-    /// The number of commands so far that count towards the budget.
+    /// The number of commands that the acquire has sent so far and that count towards
+    /// `max_commands`.
     commands: u32,
-    /// The budget; `None` if there is no limit.
+    /// The budget: the maximum number of commands per acquire. `None` if there is no limit.
     max_commands: Option<u32>,
 }
 
@@ -188,8 +192,8 @@ impl SessionView {
         self.max_commands.is_some()
     }
 
-    /// Records whether `node` denies access, according to its latest reply. A denied seal, the
-    /// second round of an attempt, counts like a denied acquire.
+    /// Adds `node` to `denied` or removes it, according to its latest reply. If a node denies a
+    /// seal (the second round of an attempt), it is added just as if it had denied the acquire.
     pub(super) fn note_access(&mut self, node: NodeId, answer: &Answer) {
         if !answer.is_denied {
             self.denied.remove(node);
@@ -250,8 +254,9 @@ impl Backoff {
             Some(Pause::Optional) | None => false,
         };
 
-        // Count only early attempts that a notification caused. Others are allowed: a client also
-        // retries once it has subscribed.
+        // Count an early attempt towards `cut_short_in_a_row` only if a notification caused it.
+        // Other early attempts are allowed: a client also retries as soon as it has subscribed to
+        // notifications.
         if is_early && is_handling_notification {
             self.cut_short_in_a_row += 1;
         } else {

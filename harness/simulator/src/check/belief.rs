@@ -20,7 +20,7 @@ use crate::clock::TrueTime;
 use crate::history::TokenName;
 use crate::judge::{Backing, Overlap, describe_backers, is_backed, judge_backers, judge_exclusion};
 
-/// Why the backing of a belief is checked.
+/// Why `check_backing` is called to check that a majority of nodes still protects a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
     /// A lease was granted or extended, so its backing must last until its new end.
@@ -40,8 +40,8 @@ enum Forecast {
 }
 
 impl Checker {
-    /// Checks a grant, and records the client's belief in it. Returns when to check its backing
-    /// again, as `recheck_backing` does.
+    /// Checks a grant, and records that the client now relies on `lease`. If the lease's keys will
+    /// expire too early, returns the time at which the caller must call `recheck_backing`.
     pub(crate) fn observe_grant(
         &mut self,
         nodes: &impl Nodes,
@@ -61,7 +61,8 @@ impl Checker {
         self.check_backing(nodes, client, now, Reason::GrantOrExtension)
     }
 
-    /// Records a new end of the client's lease. Returns when to check its backing again.
+    /// Records a new end of the client's lease. Returns when the caller must call
+    /// `recheck_backing`; `None` if there is no need.
     pub(crate) fn update_lease_end(
         &mut self,
         nodes: &impl Nodes,
@@ -98,13 +99,15 @@ impl Checker {
         beliefs.any(|belief| belief.token == *token && now < belief.ends)
     }
 
-    /// Returns `true` if any checked invariant depends on the backing of leases.
+    /// Returns `true` if `Witness` or `LeaseSound` is checked. Only these invariants need to know
+    /// which nodes keep a lease's key.
     pub(crate) const fn is_backing_checked(&self) -> bool {
         self.checked.contains(Invariant::Witness) || self.checked.contains(Invariant::LeaseSound)
     }
 
-    /// Checks that enough nodes back a client's lease. If the backing is due to expire before the
-    /// lease, returns that time, at which the caller must check again.
+    /// Checks that a majority of nodes *backs* a client's lease: each of them has its key, or may
+    /// not vote. If that majority will be lost before the lease ends, returns the time of the loss,
+    /// at which the caller must check again.
     pub(crate) fn recheck_backing(
         &mut self,
         nodes: &impl Nodes,
@@ -162,8 +165,8 @@ impl Checker {
     /// Checks that a new lease overlaps no other client's, unless both are readers (I2).
     fn check_mutex(&mut self, client: usize, now: TrueTime, lease: &Lease, ends: TrueTime) {
         let resource = self.clients[client].resource;
-        // Give an already expired lease a length of 1 ns, so that it still counts at the moment of
-        // its grant.
+        // Treat an already expired lease as lasting 1 ns. With a length of zero it could overlap no
+        // other lease, and a grant while another client holds the lock would go unnoticed.
         let ends = ends.max(now + 1);
 
         let mut overlaps = Vec::new();
@@ -197,7 +200,8 @@ struct LeaseKeys<'a, N> {
 
 impl<N: Nodes> LeaseKeys<'_, N> {
     fn forecast(&self, now: TrueTime, lease_ends: TrueTime) -> Forecast {
-        // Without new commands the backing only shrinks, so check the lease's last moment first.
+        // Check the lease's last moment first. Without new commands, nodes can only stop backing
+        // the lease, so a majority at that moment is also a majority at all earlier times.
         let last_moment = lease_ends - 1;
         if self.is_backed_by_majority(last_moment) {
             Forecast::Lasts
@@ -209,7 +213,8 @@ impl<N: Nodes> LeaseKeys<'_, N> {
     }
 
     fn is_backed_by(&self, node: usize, at: TrueTime) -> bool {
-        // A withheld node also counts as backing, because it may not vote, as after a restart.
+        // A node that is barred from voting, as after a restart, also backs the lease: no rival can
+        // get its vote.
         self.nodes.has(node, self.resource, at, &self.token) || self.nodes.is_withheld(node, at)
     }
 

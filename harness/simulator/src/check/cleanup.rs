@@ -52,7 +52,8 @@ impl Checker {
         }
     }
 
-    // Late acceptances.
+    // Late acceptances: replies in which a node accepts a token that the client has already
+    // abandoned.
 
     /// Checks that, if the latest input was a late acceptance, the client has sent a release for
     /// it.
@@ -89,8 +90,9 @@ impl Cleanup {
             return;
         }
 
-        // Forget the key only if it belongs to the released attempt or an earlier one (token names
-        // grow with each attempt). A release says nothing about the key of a later attempt.
+        // Forget the key only if it belongs to the released attempt or an earlier one: a release
+        // says nothing about the key of a later attempt. `TokenName` orders one client's tokens
+        // from oldest to newest.
         let released = TokenName::of(&answer.token);
         if self.unreleased[answer.node].is_some_and(|key| key.token <= released) {
             self.unreleased[answer.node] = None;
@@ -103,11 +105,13 @@ impl Cleanup {
     }
 }
 
-/// Recognizes the late acceptances among the replies to one client.
+/// Detects *late acceptances* for one client: replies in which a node accepts a token that the
+/// client has already abandoned.
 #[derive(Debug, Default)]
 pub(super) struct LateAcceptances {
-    /// The latest token that the client has abandoned. All earlier tokens, which have smaller
-    /// names, count as abandoned too.
+    /// The latest token that the client has abandoned; `None` if it has abandoned none. All earlier
+    /// tokens are treated as abandoned too. `TokenName` orders one client's tokens by acquire
+    /// number and then by attempt number, so these are the tokens that compare as less.
     last_abandoned: Option<TokenName>,
     /// The late acceptance that the client is handling, until it sends the release.
     pending: Option<LateAcceptance>,

@@ -49,9 +49,8 @@ impl ClientView {
     /// Returns by when the client has to act; `None` if it waits for nothing.
     fn deadline(&self, client_time: u64, lease: Option<&Lease>) -> Option<u64> {
         let deadline = match self.operation {
-            // No deadline applies here. After an observed expiry or a cancellation, the operation
-            // has to end immediately, without a timer. `observe_state` checks both cases
-            // separately.
+            // No deadline applies in these states. In `SeenOver` and `Cancelled`, the operation has
+            // to end immediately, without a timer, and `observe_state` checks that separately.
             Operation::None | Operation::SeenOver | Operation::Cancelled => return None,
             Operation::Acquiring { began, .. } if self.limits.must_connect => {
                 self.estimate_acquire_deadline(client_time, began)
@@ -89,7 +88,7 @@ impl ClientView {
         let longest_sleep = if is_poller { max_delay.max(POSITION_LIFETIME) } else { max_delay };
         let sleep_ends = client_time + longest_sleep;
 
-        // But the whole acquire may only take the application's wait, and one last attempt.
+        // But the whole acquire may only take `max_wait`, plus a ttl for one last attempt.
         let longest_acquire = max_wait.saturating_add(ttl + ROUNDING_SLACK);
         let acquire_ends = began.saturating_add(longest_acquire);
 

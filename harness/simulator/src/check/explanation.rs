@@ -65,8 +65,8 @@ impl Checker {
     fn possibly_changed_votes(&self, client: usize, event: &Event, tally: &Tally) -> NodeSet {
         let view = &self.clients[client];
 
-        // The input that caused the event may be a reply just after the deadline. The lock has then
-        // counted its node as unknown, but the client reports the reply.
+        // The input that caused the event may be a reply that arrived just after its deadline. The
+        // lock has then put its node into `tally.unknown`, but the client reports the reply.
         let mut changed = view.answering_node.intersection(tally.unknown);
 
         // If the attempt sent a seal, include the nodes that accepted the acquire: they may have
@@ -76,7 +76,8 @@ impl Checker {
             changed = changed.union(tally.accepted);
         }
 
-        // R22: a node on probation has no vote, but the client reports its reply.
+        // A node that was sent a repair is on probation (R22). The lock leaves its vote out of the
+        // tally, but the client still reports its reply.
         if is_extension {
             let is_on_probation =
                 |node: &NodeId| view.attempt.promises.is_on_probation(node.index());
@@ -153,7 +154,7 @@ fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majori
             same_owner.filter(|answer| answer.lasts_at_least(reported_ms)).count() >= majority
         }
 
-        // No owner, and no absence of a key, is reported by a majority.
+        // No majority agrees: neither on one owner, nor that there is no key.
         Agreement::Undecided => answers().all(|answer| {
             let same_owner = answers().filter(|other| other.owner == answer.owner);
             same_owner.count() < majority

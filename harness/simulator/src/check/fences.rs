@@ -37,8 +37,8 @@ pub(super) enum FenceGuarantee {
     /// A node rolls back to older data at this time. From then on, only writers' fences are in
     /// order.
     UntilRollback(TrueTime),
-    /// A node may lose its fence, and start again from its wall clock. Only writers' fences are in
-    /// order, and only if their grants are more than `CLOCK_ORDER_GAP_MS` apart.
+    /// A node may lose its fence number, and derive the next one from its wall clock. Only writers'
+    /// fences are in order, and only if their grants are more than `CLOCK_ORDER_GAP_MS` apart.
     ClocksOnly,
 }
 
@@ -101,8 +101,8 @@ impl Checker {
         self.latest_node_clock_ms = self.latest_node_clock_ms.max(latest);
     }
 
-    /// Handles a node's clock being set back, by clearing the floors that rely on the nodes'
-    /// clocks.
+    /// Handles a node's clock being set back. Under `ClocksOnly`, only the clocks keep fences in
+    /// order, so this clears each client's `floor`, the earlier fence that its acquire must exceed.
     pub(crate) fn node_clock_goes_back(&mut self) {
         if self.fence_guarantee == FenceGuarantee::ClocksOnly {
             for view in &mut self.clients {
@@ -151,13 +151,14 @@ impl Checker {
         self.report(now, grant.client, duplicate);
     }
 
-    /// Checks that the fence exceeds its floor (I4), and all rivals' fences so far (I5).
+    /// Checks that the new fence exceeds the client's `floor`, a fence from before its acquire
+    /// began (I4). Also checks that it exceeds all fences that rivals were granted so far (I5).
     fn check_order(&mut self, now: TrueTime, grant: &Grant) {
         let view = &self.clients[grant.client];
         let fences = &self.fences[view.resource];
         let below_floor = fences.judge_order(grant, view.floor);
-        // Compare with all grants, even recent ones. This is safe because I5 is never reported
-        // under `ClocksOnly`.
+        // Compare with all grants, even those within the last `CLOCK_ORDER_GAP_MS`. Under
+        // `ClocksOnly`, such recent grants may be out of order, but I5 is never reported there.
         let overtaken = fences.judge_holder(grant, END_OF_TIME);
 
         if overtaken.is_some() {
@@ -217,8 +218,8 @@ impl Checker {
         }
     }
 
-    /// Checks that each holder still has a majority of witnesses after a node's fence number has
-    /// decreased (I6).
+    /// Checks I6 after a node's fence number has decreased: for each holder, a majority of nodes
+    /// must still store a number at least as large as the holder's fence.
     pub(crate) fn check_fence_fall(&mut self, nodes: &impl Nodes, resource: usize, now: TrueTime) {
         for client in 0..self.clients.len() {
             let view = &self.clients[client];
@@ -356,7 +357,8 @@ fn count_witnesses(view: &ClientView, fence: u64, nodes: &impl Nodes) -> usize {
 }
 
 impl ClientView {
-    /// Returns when an attempt that begins at `client_time` stops waiting for all nodes.
+    /// Returns until when a reader waits for all nodes to accept, if its attempt begins at
+    /// `client_time`. It waits for half of the time that the attempt may take.
     pub(super) fn end_of_wait_for_all_nodes(&self, client_time: u64) -> u64 {
         let Limits { node_timeout, validity, max_wait, .. } = self.limits;
 
@@ -379,7 +381,8 @@ impl ClientView {
 }
 
 impl Attempt {
-    /// Stops the wait for all nodes if `answer` shows that a node has not accepted this attempt.
+    /// Sets `awaits_all_nodes_until` to `client_time` if `answer` shows that a node has not
+    /// accepted this attempt. A reader then has no reason to keep waiting for all nodes.
     pub(super) fn note_reply(&mut self, client_time: u64, answer: &Answer) {
         let is_of_this_attempt = answer.asked == Asked::Acquire && self.token == Some(answer.token);
         if is_of_this_attempt && answer.answered != Answered::Accepted {

@@ -20,8 +20,8 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 const PARTS_PER_MILLION: u128 = 1_000_000;
 /// The part of the margin for drift that does not grow with the ttl.
 const FIXED_MARGIN: u64 = 2 * NANOS_PER_MILLI;
-/// A client postpones its announced retry by up to this factor when it learns that the nodes will
-/// notify it.
+/// When a client learns that the nodes will notify it, it may sleep longer than the retry delay
+/// that it has announced. This is the maximum factor.
 const QUEUED_DELAY_FACTOR: u64 = 6;
 
 /// The limits of one client. Times are in nanoseconds, computed independently of the core.
@@ -36,7 +36,8 @@ pub(super) struct Limits {
     pub(super) min_delay: u64,
     /// The longest wait between two attempts.
     pub(super) max_delay: u64,
-    /// The application's limit on attempts, plus the free attempts that the lock does not count.
+    /// The application's limit on attempts, plus `Retry::FREE_ATTEMPTS`, which the lock does not
+    /// count towards that limit.
     pub(super) max_attempts: u32,
     /// How long an acquire may retry; `u64::MAX` for no limit.
     pub(super) max_wait: u64,

@@ -132,7 +132,8 @@ pub struct Checker {
     /// The accesses on which resources check fences.
     resource_mode: ResourceMode,
     clients: Vec<ClientView>,
-    /// The granted fences of each resource, dated by `latest_node_clock_ms`.
+    /// The granted fences of each resource. The time of each grant is the value that
+    /// `latest_node_clock_ms` had at that moment.
     fences: Vec<Fences>,
     /// For each resource, the largest fence that it has accepted from a writer.
     highest_accepted: Vec<Option<AcceptedFence>>,

@@ -154,8 +154,9 @@ impl Checker {
         token: &Token,
         lease: Option<&Lease>,
     ) {
-        // A client may have a budget of commands for each acquire. Seals (the second round of an
-        // attempt) and extensions are free, because the client cannot predict their number.
+        // A client may have a budget: a maximum number of commands per acquire. Seals (the second
+        // round of an attempt) and extensions do not count towards it, because the client cannot
+        // predict their number.
         match kind {
             Asked::Acquire => {
                 self.clients[client].cleanup.note_acquire(node, token, client_time);
@@ -172,8 +173,9 @@ impl Checker {
         }
     }
 
-    /// Records a repair (R22). A repair does not count as an attempt or against the budget, but its
-    /// key needs a release.
+    /// Records a *repair*, with which a holder restores its key on a node that has lost it (R22). A
+    /// repair counts towards neither `max_attempts` nor `max_commands`, but its key needs a
+    /// release.
     pub(crate) fn observe_repair(
         &mut self,
         client: usize,
@@ -184,9 +186,10 @@ impl Checker {
         let view = &mut self.clients[client];
         view.cleanup.note_acquire(node, token, client_time);
 
-        // Don't track probation for a client that has to connect. It can send the extensions of one
-        // renewal at different times, so the checker cannot tell when a probation ends. For such a
-        // client, the recorded promises are only an upper bound.
+        // A repaired node is on *probation*: it promises nothing until a later extension succeeds.
+        // Don't track this for a client that has to connect. Such a client can send the extensions
+        // of one renewal at different times, so the checker cannot tell when a probation ends. Its
+        // recorded promises are therefore only an upper bound.
         if view.attempt.token == Some(*token) && !view.limits.must_connect {
             view.attempt.promises.begin_probation(node);
         }
@@ -203,7 +206,8 @@ impl Checker {
         let late_acceptances = &mut self.clients[client].late_acceptances;
         late_acceptances.abandon(token);
 
-        // Don't charge the release of a late acceptance: the client has to send it even if its
+        // Don't charge this release to `max_commands` if it responds to a late acceptance, in which
+        // a node has accepted an abandoned token. The client has to send such a release even if its
         // budget is used up.
         if late_acceptances.resolve(node, token) {
             self.cover(Situation::LateAcceptance);

@@ -35,7 +35,8 @@ struct Promise {
     probation: Option<Probation>,
 }
 
-/// The progress of a node on probation.
+/// The progress of a node on *probation*: the node was sent a repair, and its promises are ignored
+/// until a later extension succeeds.
 #[derive(Clone, Copy, Debug, Default)]
 struct Probation {
     /// Whether the node has replied that it has the token.
@@ -83,7 +84,8 @@ impl Checker {
         answer: &Answer,
     ) {
         let view = &mut self.clients[client];
-        // Ignore replies to earlier attempts: their keys do not count for the lease.
+        // Ignore replies to earlier attempts: their keys have other tokens, so they do not protect
+        // the current lease.
         if view.attempt.token != Some(answer.token) {
             return;
         }
@@ -156,7 +158,7 @@ impl Checker {
                 let is_early = held_for + ROUNDING_SLACK < max_hold;
                 is_early.then_some("it was not held for the longest time")
             }
-            // This is never too early: nodes have withdrawn their promises.
+            // This loss is never too early: it follows from nodes reporting that the key is gone.
             Loss::Rejected => None,
         };
 
@@ -175,8 +177,8 @@ impl ClientView {
         let promised = self.attempt.promises.time_left(self.limits.majority, client_time);
         if self.limits.must_connect {
             // Cap the time at the client's own lease, which may end before the promises do. A
-            // client that has to connect counts from before it connects, but the checker only sees
-            // its requests afterwards.
+            // client that has to connect measures its validity from before it connects. The checker
+            // measures from when it sees the request, which is later.
             let Some(belief) = self.belief else { return 0 };
             promised.min(belief.valid_until.saturating_sub(client_time))
         } else {
@@ -225,7 +227,8 @@ impl Promise {
         self.kept_until.map_or(0, |until| until.saturating_sub(client_time))
     }
 
-    /// Records an acceptance, which counts from when its request was sent.
+    /// Records an acceptance: the node promises to keep the key until `sent_at + validity`, where
+    /// `sent_at` is when the request was sent.
     fn renew(&mut self, sent_at: u64, validity: u64) {
         // Ignore a request that was sent before the node reported the key gone. Replies can be
         // reordered, so the key may have been lost after this request ran.

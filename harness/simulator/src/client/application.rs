@@ -37,7 +37,8 @@ pub(super) struct Application {
     validity: Duration,
     /// With [`Bug::ForgottenRelease`], the calls that should have been dropped.
     forgotten: Vec<Call<Result<Guard, Error>>>,
-    /// With [`Bug::LateRenewal`], the end of the lease, counted from the latest reply.
+    /// With [`Bug::LateRenewal`], the lease end to report: the time of the latest extension's
+    /// reply, plus `validity`.
     wrong_lease_end: Option<Instant>,
 }
 
@@ -230,9 +231,9 @@ impl Application {
             (Event::Extended(_), _) if self.bug == Some(Bug::LateRenewal) => {
                 self.wrong_lease_end = Some(now.saturating_add(self.validity));
             }
-            // Report `NoQuorum` until the client has subscribed to notifications. The client may
-            // retry early when the subscription completes, but the checker demands a pause after
-            // `Contended`.
+            // Report the cause as `NoQuorum` until the client has subscribed to notifications. The
+            // client may retry early when the subscription completes. After `Contended`, the
+            // checker would expect it to pause instead.
             (Event::Retrying { at, tally, .. }, State::Acquiring { .. })
                 if !servers.is_subscribed() =>
             {
@@ -282,8 +283,8 @@ const fn extension_event(result: &Result<(), Error>, lease: Lease) -> Option<Eve
 
 const fn release_event(result: &Result<(), Error>, lease: Lease, now: Instant) -> Event {
     match result {
-        // Treat `Rejected` as success: if a proxy repeats the release, it looks as if the keys were
-        // already gone.
+        // Treat `Rejected` as success. If a proxy repeats the release, the second copy finds the
+        // keys already gone, and the nodes reject it.
         Ok(()) | Err(Error::Lost { loss: Loss::Rejected, .. }) => {
             Event::Released(Released::Confirmed)
         }

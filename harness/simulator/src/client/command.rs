@@ -2,11 +2,11 @@
 //! Redlatch's scripts on a real Redis would return them.
 //!
 //! The simulator's replies have no room for details such as the node's time. A node therefore
-//! writes these details into the [`Command`], which comes back with the reply. The client's answer
-//! is encoded from both.
+//! writes these details into the [`Command`], which comes back with the reply. The client receives
+//! RESP bytes that are encoded from both the reply and the `Command`.
 //!
-//! Simulated nodes know only the operations on a lock. The answer to any other command, such as
-//! authentication or a subscription, does not depend on their state, so it is worked out here.
+//! Simulated nodes know only the operations on a lock. Other commands, such as authentication or a
+//! subscription, do not depend on a node's state, so their RESP bytes are computed here.
 
 use redlatch_core::names::{JOIN, TURN};
 use redlatch_core::wire::batch;
@@ -20,7 +20,7 @@ use crate::system::{Request, asked, is_poll};
 /// The status codes of the scripts.
 const ACCEPTED: i64 = 1;
 const REJECTED: i64 = 0;
-/// A script's answer if there is no remaining time to report.
+/// The value that a script returns in place of a ttl if there is no remaining time to report.
 const NO_TTL: i64 = -1;
 
 /// A Redis command of the client, as it travels to a simulated node and back with the reply.
@@ -101,7 +101,7 @@ impl Request for Command {
 pub(super) enum Decoded {
     /// An operation on the lock under test.
     Lock(Op),
-    /// Any other command, and the bytes that Redis would answer.
+    /// Any other command. `answer` holds the RESP bytes that Redis would send back.
     Other { answer: Vec<u8> },
 }
 
@@ -121,14 +121,16 @@ pub(super) fn decode(args: &[&[u8]], node: usize, scripts: ScriptCache) -> Decod
         return Decoded::Lock(op);
     }
 
-    // Let a fresh, empty node answer any other command. Each server needs its own nonzero run id.
+    // Run any other command on a fresh, empty node to get its RESP bytes. Each server needs its own
+    // nonzero run id.
     let run_id = node as u64 + 1;
     let any_time = 0;
     let answer = Node::new(run_id).execute(any_time, args, &mut no_listener);
     Decoded::Other { answer: answer.encode() }
 }
 
-/// Returns the answer to a command that needs no node.
+/// Returns the RESP bytes for a command whose result is fixed; `None` if a node has to run the
+/// command.
 fn fixed_answer(args: &[&[u8]], scripts: ScriptCache) -> Option<Vec<u8>> {
     match args {
         [b"SUBSCRIBE", channel] => {
@@ -146,7 +148,8 @@ fn fixed_answer(args: &[&[u8]], scripts: ScriptCache) -> Option<Vec<u8>> {
     }
 }
 
-/// Returns the answer of a script that ran alone.
+/// Encodes `reply` as the RESP bytes that the script for `op` returns when it runs outside of a
+/// batch.
 pub(super) fn encode_reply(command: &Command, op: &Op, reply: &Reply) -> Vec<u8> {
     if *reply == Reply::Unknown {
         return b"-ERR the script was stopped\r\n".to_vec();
@@ -163,8 +166,8 @@ pub(super) fn encode_reply(command: &Command, op: &Op, reply: &Reply) -> Vec<u8>
     encode(op, reply, node_time).encode()
 }
 
-/// Returns the answer to a command in a batch, or `None` if the client must resend the command
-/// outside of a batch.
+/// Encodes `reply` as one element of a batch's RESP array. Returns `None` if the client must resend
+/// the command outside of a batch.
 ///
 /// In the `None` case, the simulated node has already run the command, unlike a real node. So the
 /// command runs twice.
@@ -173,13 +176,14 @@ pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value>
     // batch. Accept it.
     let Kind::Lock(op) = command.kind else { return Some(Value::Int(ACCEPTED)) };
 
-    // Only a rejected acquire gets a full answer.
+    // Only a rejected acquire is encoded in full, as it would be outside of a batch.
     if let (Op::Acquire { .. }, Reply::Rejected { .. }) = (op, reply) {
         return Some(encode(&op, reply, command.time));
     }
 
-    // Any other reply has to fit into a status code. A corrected command needs the node's time in
-    // its answer, so it has to be resent.
+    // Any other reply has to fit into a status code. If the node has corrected the command's
+    // timestamp, it must also report its time. That does not fit, so the client has to resend the
+    // command.
     if command.is_corrected {
         return None;
     }
@@ -192,7 +196,7 @@ pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value>
     None
 }
 
-/// Returns the answer to a waiter that asks for its place in the queue.
+/// Encodes the RESP value that tells a polling waiter its place in the queue.
 fn encode_standing(standing: Standing) -> Value {
     // The fields are the status, the number of waiters ahead (or `TURN` or `JOIN`), and the key's
     // ttl.

@@ -1,8 +1,8 @@
 //! One connection between the real Rust client and a simulated Redis server.
 //!
 //! `Connection` splits the client's bytes into commands, and passes them to the simulator. Each
-//! command waits in a `Pipeline` for the simulator's reply, which is then encoded as an *answer*:
-//! the bytes that Redis would send.
+//! command waits in a `Pipeline` for the simulator's reply, which is then encoded as the RESP bytes
+//! that Redis would send. Identifiers call these bytes an `answer`.
 //!
 //! The members of a batch travel one by one here, so other commands can run between them, unlike on
 //! a real node.
@@ -42,7 +42,7 @@ pub(super) struct Connection {
     pub(super) is_subscribed: bool,
     used_at: Instant,
     scripts: ScriptCache,
-    /// The answers so far to the commands of a batch.
+    /// The RESP values collected so far for the current batch, one for each of its commands.
     batch_answers: Vec<Value>,
 }
 
@@ -152,8 +152,9 @@ impl Connection {
         out.send(self.node, Command::new(self.number, sequence_number, kind));
     }
 
-    /// Answers `command`, which must be the oldest in the pipeline. Returns whether the answer
-    /// conveys `reply` to the client.
+    /// Sends the RESP bytes for `command`, which must be the oldest in the pipeline. Returns
+    /// `false` if they do not convey `reply`, as when the client is told to resend the command
+    /// outside of its batch.
     pub(super) fn answer(
         &mut self,
         command: &Command,
@@ -212,7 +213,8 @@ fn translate(command: &Decoded, tokens: &mut Tokens) -> Kind {
     }
 }
 
-/// Returns `true` if `answer` confirms a `SUBSCRIBE`. No other answer contains the channel's name.
+/// Returns `true` if the RESP bytes in `answer` confirm a `SUBSCRIBE`. The bytes for other commands
+/// never contain the channel's name.
 fn confirms_subscription(answer: &[u8]) -> bool {
     let channel = b":notify:";
     answer.windows(channel.len()).any(|part| part == channel)
@@ -220,9 +222,9 @@ fn confirms_subscription(answer: &[u8]) -> bool {
 
 /// The in-flight commands of one connection.
 ///
-/// Redis answers each command once, and in order. But the simulator can repeat a reply, lose it, or
-/// report that the command has failed. `Pipeline` numbers the commands, and decides what the client
-/// would see on a real connection in each case.
+/// Redis replies to each command once, and in order. But the simulator can repeat a reply, lose it,
+/// or report that the command has failed. `Pipeline` numbers the commands, and decides what the
+/// client would see on a real connection in each case.
 #[derive(Default)]
 pub(super) struct Pipeline {
     /// One entry for each in-flight command, oldest first.
@@ -233,11 +235,14 @@ pub(super) struct Pipeline {
 
 /// A command that waits for the simulator's reply.
 enum Pending {
-    /// A command that acts on the lock. Its answer follows from the reply.
+    /// A command that acts on the lock. The client gets the simulator's reply, encoded as RESP
+    /// bytes.
     Lock,
-    /// Any other command. The reply only decides when the client gets this answer.
+    /// Any other command. Its RESP bytes are already known, and are stored in `answer`. The
+    /// simulator's reply only decides when the client gets them.
     Other { answer: Vec<u8> },
-    /// A member of a batch. The client gets all answers together, after the last one.
+    /// A command in a batch. The client gets the RESP bytes for the whole batch at once, when the
+    /// simulator has replied to its last command.
     InBatch { is_last: bool },
 }
 
@@ -267,9 +272,10 @@ impl Pipeline {
         let has_failed = *reply == Reply::Unknown;
 
         match command.number.cmp(&self.next_to_answer) {
-            // A proxy has repeated the command, but the client expects only one answer.
+            // A proxy has repeated the command, but the client expects its RESP bytes only once.
             Ordering::Less => Reaction::Ignore,
-            // An earlier reply is missing, and a connection cannot skip an answer.
+            // The reply to an earlier command is missing. Redis replies in order, so the connection
+            // cannot skip that command.
             Ordering::Greater => Reaction::CloseConnection,
             Ordering::Equal if has_failed => self.reaction_to_failure(command),
             Ordering::Equal => Reaction::Answer,
@@ -293,15 +299,16 @@ impl Pipeline {
     }
 }
 
-/// Planted bugs that make the client match answers to the wrong commands.
+/// Planted bugs that make the client match replies to the wrong commands.
 ///
-/// The client has no switches for bugs, so the simulated servers mix up the answers instead.
+/// The client has no switches for bugs, so the simulated servers send the wrong command's RESP
+/// bytes instead.
 #[derive(Default)]
 pub(super) struct AnswerBugs {
-    /// Whether each acquire gets the answer to the previous acquire.
+    /// Whether each acquire gets the RESP bytes that were meant for the previous acquire.
     swaps_acquires: bool,
     latest_acquire_answer: Option<Vec<u8>>,
-    /// Whether each command in a batch gets the answer to the previous command.
+    /// Whether each command in a batch gets the RESP value that was meant for the previous command.
     pub(super) shifts_batches: bool,
 }
 
@@ -310,7 +317,7 @@ impl AnswerBugs {
         Self { swaps_acquires: bug == Some(Bug::SwappedAnswers), ..Self::default() }
     }
 
-    /// Returns what the client gets instead of the `answer` to `op`.
+    /// Returns the RESP bytes that the client gets for `op`. `answer` holds the correct bytes.
     fn distort_answer(&mut self, op: &Op, answer: Vec<u8>) -> Vec<u8> {
         if self.swaps_acquires && matches!(op, Op::Acquire { .. }) {
             let previous = self.latest_acquire_answer.replace(answer.clone());

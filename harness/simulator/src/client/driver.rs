@@ -128,8 +128,9 @@ impl NativeClient {
 
         match input {
             Input::Acquire { nonce, proposal, .. } => {
-                // The client makes its own tokens from a random number. `tokens` chooses that
-                // number so that it can map them back to the simulator's `nonce`.
+                // The client derives its own nonce from a random number. `Tokens::add` chooses that
+                // number, so that the client's tokens can later be mapped back to the simulator's
+                // `nonce`.
                 let random = self.servers.tokens.add(nonce);
                 self.machine.set_random(random);
 

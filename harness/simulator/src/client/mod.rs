@@ -4,8 +4,8 @@
 //! unchanged, on a simulated machine. The simulator's plans, faults, invariants, shrinking and
 //! timelines therefore all apply to it.
 //!
-//! The simulator decides each *reply*, and the client gets it as an *answer*: the bytes that Redis
-//! would send. A *batch* is one script call that carries several commands.
+//! The simulator decides each reply, and the client receives it as the RESP bytes that Redis would
+//! send. A *batch* is one script call that carries several commands.
 //!
 //! ```
 //! use redlatch_simulator::client::Native;
@@ -45,7 +45,7 @@ pub enum Bug {
     ForgottenRelease,
     /// A renewed lease counts from when the nodes replied, not from when the commands were sent.
     LateRenewal,
-    /// Each acquire command gets the answer to the previous one.
+    /// Each acquire command gets the reply to the previous one.
     SwappedAnswers,
 }
 

@@ -26,7 +26,8 @@ impl Node for NativeNode {
 
     fn add_hints(&self, now: WallMillis, request: &mut Command) {
         if let Kind::Lock(op) = &request.kind {
-            // `Readers` computes a waiter's position in the queue, even for a lock without readers.
+            // Tell a polling client where it stands in the queue. The method for this, `standing`,
+            // belongs to `Readers`. This node has no readers, so call it on an empty list.
             let no_readers = Readers::<0>::default();
             request.standing = no_readers.standing(&self.0, now, op);
         }

@@ -83,7 +83,8 @@ impl Servers {
 
     /// Returns `true` if the client knows that a majority of nodes will notify it.
     pub(super) fn is_subscribed(&self) -> bool {
-        // A node counts once, even if it has several connections.
+        // Collect the nodes into a set, so that a node with several subscribed connections counts
+        // only once towards the majority.
         let subscribed = self.connections.iter().filter(|connection| connection.is_subscribed);
         let nodes: NodeSet =
             subscribed.filter_map(|connection| NodeId::new(connection.node)).collect();
@@ -93,8 +94,9 @@ impl Servers {
     /// Publishes a node's notification on the client's subscribed connections to that node.
     pub(super) fn notify(&self, node: usize, nonce: &Nonce) {
         let Some(client_nonce) = self.tokens.client_nonce(nonce) else { return };
-        // A node reserves the key for the waiter with a token. The token's first `CLIENT_DIGITS`
-        // digits name the client's channel, and its first `NONCE_DIGITS` digits are the message.
+        // A node reserves the key by storing a token for the waiter. In hex, the first
+        // `CLIENT_DIGITS` digits of this token name the client's channel, and the first
+        // `NONCE_DIGITS` digits are the message.
         let hex = reservation(&client_nonce).to_hex();
         let channel = [b"redlatch:notify:", &hex[..CLIENT_DIGITS]].concat();
         let waiter = Value::Bytes(hex[..NONCE_DIGITS].to_vec());

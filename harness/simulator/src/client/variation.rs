@@ -55,13 +55,14 @@ pub(super) fn random_bits(nonce: &Nonce) -> u64 {
     u128::from_be_bytes(*nonce) as u64
 }
 
-/// How the bystanders release their locks.
+/// How the *bystanders* release their locks. They are unrelated callers, whose releases create the
+/// load that makes the client form a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Bystanders {
     /// They drop their guards.
     Leaves,
     /// Each waits for the result of its release, and then all start a second release together. One
-    /// of them then writes the commands of all to the socket.
+    /// bystander then writes all of these releases to the socket.
     Waits,
     /// Like `Waits`, but each drops its second release at the first `await`. So the bystander that
     /// was to write the commands is gone.

@@ -302,10 +302,12 @@ impl Bounds {
         let has_rivals = self.clients > 1;
         [
             (Situation::Granted, true),
-            // Contention needs a writer. In models with readers, only the first client writes.
+            // Contention needs a writer. In models with readers, only the first client writes, so
+            // require that it acquires at least once.
             (Situation::Contended, has_rivals && self.acquires[0] > 0),
             (Situation::Retried, self.tries[..self.clients].iter().any(|&tries| tries > 1)),
-            // Rivals leave different fence numbers on the nodes, which a *seal* then raises.
+            // Rivals leave different fence numbers on the nodes. An acquire then needs a *seal*, a
+            // second round that raises the nodes to one number.
             (Situation::Sealed, self.fences.is_some() && has_rivals),
             (Situation::Extended, self.extensions > 0),
             (Situation::Expired, self.time != Time::Untimed),

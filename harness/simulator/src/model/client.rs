@@ -39,7 +39,8 @@ pub(crate) struct Setup<Client> {
     /// Whether each client may poll for its turn instead of listening for a notification. Only a
     /// client that retries has that choice.
     may_poll: [bool; MAX_CLIENTS],
-    /// The maximum age of an instant, in nanoseconds. All older instants count as equal.
+    /// The maximum age of an instant, in nanoseconds. When states are compared, all older instants
+    /// are treated as having this age, so that more states merge.
     max_age: u64,
     pub(crate) reductions: Reductions,
 }
@@ -490,15 +491,17 @@ impl<Client: ModelClient> ClientState<Client> {
         next.now += TICK_NANOS;
         let is_due = self.lock.wake_at().is_some_and(|deadline| deadline.as_nanos() <= next.now);
 
-        // The timer of a retry may always be late, so that the search tries every later start of
-        // the retry too.
+        // Between attempts, always let the timer be late. The retry can then begin at any later
+        // step, and the search tries each of them.
         let may_be_late = setup.time == Time::TimedLate || self.app.stage == Stage::BetweenAttempts;
         let effects = if is_due && may_be_late {
             // The timer stays due, and `Action::Timer` can fire it at any later step.
             Effects::default()
         } else {
-            // Send a timeout even if none is due, which a lock tolerates. It updates the lock's own
-            // clock, so that states do not differ by the time of their last input.
+            // Pass `Input::Timeout` to the lock, as if its timer had fired, even if no timer is
+            // due. A lock tolerates this. The purpose is to merge states: a lock stores the time of
+            // its last input, so otherwise equal locks would differ in that time. This input sets
+            // it to now.
             next.handle_input(Input::Timeout)
         };
 
@@ -575,8 +578,10 @@ impl<Client: ModelClient> ClientState<Client> {
             || result.next.lock.is_idle() != self.lock.is_idle()
     }
 
-    // The canonical form. Two optional reductions keep the search small. `retire` resets a client
-    // that has finished its last operation, and `dead` drops messages that can have no effect.
+    // The *canonical form*: a representation in which equivalent client states are equal, so that
+    // the search explores only one of them. Two optional reductions merge further states. `retire`
+    // resets a client that has finished its last operation, and `dead` drops messages that can have
+    // no effect.
 
     /// Discards state that can no longer affect the search, and sorts the messages.
     fn normalize(&mut self, setup: &Setup<Client>) {
@@ -650,7 +655,7 @@ impl<Client: ModelClient> ClientState<Client> {
         self.drop_messages(|message| match message.reply {
             // This is still a request.
             None => false,
-            // Keep acceptances: the lock may have to undo one later.
+            // Keep acceptances: the lock may later have to react to one by releasing the key.
             Some(Reply::Accepted { .. }) => false,
             // Try the reply on a copy of the lock, and drop it if nothing happens.
             Some(reply) => {
@@ -666,7 +671,8 @@ impl<Client: ModelClient> ClientState<Client> {
         self.messages.retain(|message| !should_drop(message));
     }
 
-    /// Returns the nodes to which the client has prunable requests, but no pending acquire.
+    /// Returns the nodes to which the client has requests that satisfy `is_prunable`, but no
+    /// pending acquire.
     ///
     /// Without a pending acquire, the client's key cannot appear on such a node. So the caller may
     /// drop the requests if the node has no waiters and does not already have the client's key.
@@ -687,7 +693,7 @@ impl<Client: ModelClient> ClientState<Client> {
         nodes
     }
 
-    /// Returns the client without its prunable requests to `node`.
+    /// Returns a copy of the client without those requests to `node` that satisfy `is_prunable`.
     pub(crate) fn pruned(&self, setup: &Setup<Client>, node: usize) -> Self {
         let mut next = self.clone();
         next.drop_messages(|message| usize::from(message.node) == node && is_prunable(message));

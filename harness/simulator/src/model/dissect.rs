@@ -39,7 +39,7 @@ pub(crate) struct TimeFrame {
     /// The start of the clock. Numbers below half of it are not instants.
     pub(crate) epoch: u64,
     pub(crate) now: u64,
-    /// The maximum age. All older instants count as equal.
+    /// The maximum age. `relative` treats all older instants as having this age.
     pub(crate) max_age: u64,
 }
 
@@ -52,8 +52,9 @@ impl TimeFrame {
             return number;
         }
 
-        // Map `now` to `epoch`, so that a relative instant never equals a counter. `now + 3`
-        // becomes `epoch + 3`, and `now - 3` becomes `epoch - 3`.
+        // Map `now` to `epoch` rather than to 0, so that a relative instant cannot be confused with
+        // a small number, such as a counter. `now + 3` becomes `epoch + 3`, and `now - 3` becomes
+        // `epoch - 3`.
         if number >= self.now {
             self.epoch + (number - self.now)
         } else {

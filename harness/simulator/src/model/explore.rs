@@ -137,7 +137,8 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
     let mut workers: Vec<Worker> = (0..threads).map(|_| Worker::default()).collect();
     let mut visited = Visited::new(threads * CHUNK_SIZE);
 
-    // The initial state is its own predecessor, which ends every path.
+    // Store the initial state as its own predecessor. `Visited::path` stops at such a state when it
+    // traces a path backwards.
     let initial = space.initial();
     let root = space.fingerprint(&initial);
     visited.insert(root, root);

@@ -9,8 +9,8 @@ use super::bounds::{FOR_GOOD, Keep, MARGIN_MS, MAX_CLIENTS, TICK_MS};
 use super::dissect::{Dissector, NODE_EPOCH, TimeFrame};
 use crate::system::{CoreRequest, ModelNode};
 
-/// The queue position of every listener. All positions are equal, so the model chooses which waiter
-/// to notify first.
+/// The queue position of every waiter that listens for notifications. All of them have the same
+/// position, so the model can choose which waiter to notify first.
 pub(crate) const LISTENER_POSITION: QueuePosition = QueuePosition::since_millis(1);
 /// The queue position of a poller. It expires on the node's next tick, which may come before or
 /// after any command.
@@ -36,7 +36,7 @@ pub(crate) enum Subscriber {
 
 impl Subscriber {
     /// All possibilities, sorted by the number of waiters that they need. Each client queues at
-    /// most once.
+    /// most once, so a node has at most `MAX_CLIENTS` waiters.
     pub(crate) const ALL: [Self; MAX_CLIENTS + 1] =
         [Self::Absent, Self::AtTurn(1), Self::AtTurn(2), Self::AtTurn(3)];
 }
@@ -141,8 +141,8 @@ impl<Node: ModelNode> NodeState<Node> {
     }
 
     fn key_status(&self) -> KeyStatus {
-        // Assume the worst clock, which uses up the whole margin for drift. Add 1 because Redis
-        // keeps a key through its last millisecond.
+        // Assume the fastest clock that is allowed, which is ahead by the whole margin for drift,
+        // `MARGIN_MS`. Add 1 because Redis keeps a key through its last millisecond.
         let fastest_clock = self.clock + MARGIN_MS + 1;
         match self.owner() {
             None => KeyStatus::Absent,

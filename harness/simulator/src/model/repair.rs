@@ -60,9 +60,9 @@ pub enum RepairModel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "bugs"), expect(dead_code, reason = "only `bugs` plants them"))]
 pub(crate) enum RepairBug {
-    /// The reply to a repair counts as a promise.
+    /// The lock takes the reply to a repair as the node's promise to keep the key for a full ttl.
     ReplyIsPromise,
-    /// A repaired node counts as soon as it accepts an extension.
+    /// A repaired node counts towards the majority as soon as it accepts an extension.
     NoProbation,
     /// The revoker visits each node only once.
     RevokerLooksOnce,
@@ -123,8 +123,8 @@ struct State {
     tenure: Tenure,
     crashes_left: u8,
     late_left: u8,
-    /// The nodes that a planted bug has repaired without a probation, since the latest renewal
-    /// began.
+    /// The nodes to which a planted bug has sent a repair without the lock's knowledge, so that the
+    /// lock has not put them on probation. Each renewal clears the set.
     repaired_secretly: NodeSet,
 }
 
@@ -448,9 +448,10 @@ impl Search<'_> {
                 }
             }
 
-            // To skip the probation, poll the repair only from `fork`, a copy of the lock:
-            // probation begins when the lock itself emits the repair. The real lock then offers the
-            // same repair again after each input, so ignore the repeats.
+            // A repaired node is normally on *probation*, and has no vote for a while. The lock
+            // begins the probation when it emits the repair. So to skip it, poll the repair only
+            // from `fork`, a copy of the lock. The real lock then offers the same repair again
+            // after each input, so ignore the repeats.
             if op.is_repair() && skips_probation {
                 if state.repaired_secretly.contains(id.node()) {
                     continue;
@@ -466,8 +467,9 @@ impl Search<'_> {
         }
     }
 
-    /// Forges the id of an extension that is sent to `node` now. The id has the round number of the
-    /// acquire, so the reply counts as a promise, but not as a vote.
+    /// Forges the id of an extension that is sent to `node` now. The lock takes a reply with this
+    /// id as the node's promise to keep the key. But the id has the round number of the acquire, so
+    /// the reply is not a vote for the current renewal.
     fn forge_extension(&self, state: &State, node: NodeId) -> Option<CommandId> {
         let mut twin = Lock::adopt(self.config, state.now(), &state.lock.lease()?);
         twin.extend(state.now()).ok()?;

@@ -50,11 +50,12 @@ pub(crate) struct Space<Client, Node> {
     empty_cell: Node,
     is_timed: bool,
     is_reader: [bool; MAX_CLIENTS],
-    /// Whether readers that overlap must have the same fence (R19 in `docs/protocol.md`). The rule
-    /// holds if all nodes accept each reader, which requires a model without writers, crashes and
-    /// errors.
+    /// Whether readers that overlap must have the same fence (R19 in `docs/protocol.md`). They only
+    /// have to if all nodes accept each reader. That is guaranteed only in a model without writers,
+    /// crashes and errors.
     readers_share_fence: bool,
-    /// The permutations of clients under which states count as equal.
+    /// The ways to renumber the clients. States that differ only by one of these permutations are
+    /// treated as equal.
     permutations: Vec<Permutation>,
     clients: Interner<Box<[u64]>, ClientEntry<Client>>,
     nodes: Interner<Box<[u64]>, NodeEntry<Node>>,
@@ -68,8 +69,8 @@ pub(crate) struct Space<Client, Node> {
 pub(crate) struct State {
     pub(crate) nodes: [NodeStateId; MAX_NODES],
     pub(crate) clients: [ClientStateId; MAX_CLIENTS],
-    /// For each client, the *floor* that the fence of its running `acquire` must exceed. It comes
-    /// from the grants before that `acquire` began.
+    /// For each client, the *floor*: the number that the fence of its running `acquire` must
+    /// exceed. It is computed from the fences that were granted before that `acquire` began.
     fence_floors: [u32; MAX_CLIENTS],
     granted_fences: GrantedFences,
     faults_left: FaultsLeft,
@@ -310,8 +311,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
     // Fingerprints. States that differ only in the numbering of nodes or clients behave alike, so
     // they get the same fingerprint and only one of them is explored. For nodes, it is enough to
-    // sort their hashes. Clients also appear inside the nodes, in tokens and queues, so the state
-    // is hashed under each permutation of the clients, and the least hash counts.
+    // sort their hashes. Clients also appear inside the nodes, in tokens and queues. So the state
+    // is hashed under each permutation of the clients, and the smallest of these hashes is used.
 
     /// Hashes a state. States that differ only by the names of interchangeable nodes and clients
     /// get the same hash.
@@ -368,13 +369,14 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     }
 }
 
-/// Converts a fence to 32 bits, which is enough because models count from small numbers.
+/// Converts a fence to 32 bits. That is enough, because the fences in a model start small.
 pub(crate) fn fence_to_u32(fence: u64) -> u32 {
     u32::try_from(fence).unwrap_or(u32::MAX)
 }
 
-/// Mixes into each node's hash the client's fields and messages that concern this node. They then
-/// move with the node when the hashes are sorted.
+/// Mixes `client.node_digests` into the hashes of the corresponding nodes. Each digest covers the
+/// client's fields and messages that concern one node, so it has to move with that node when the
+/// hashes are sorted.
 fn mix_into_nodes<Client>(node_hashes: &mut [u64], client: &ClientEntry<Client>) {
     for (hash, node_digest) in node_hashes.iter_mut().zip(&client.node_digests) {
         *hash = mix(*hash, *node_digest);
@@ -399,7 +401,8 @@ fn hash_clients<Client>(
     hash
 }
 
-/// Returns the permutations of clients under which states count as equal.
+/// Returns the ways to renumber the clients. The search treats states that differ only by one of
+/// these permutations as equal.
 fn client_permutations(bounds: &Bounds) -> Vec<Permutation> {
     if !bounds.reductions.clients {
         return vec![IDENTITY];

@@ -260,7 +260,8 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
         }
     }
 
-    /// Returns the position of the current step on the timeline. The model's ticks do not count.
+    /// Returns the position of the current step on the timeline. Each step advances it by `STEP`,
+    /// regardless of how many ticks have passed in the model.
     fn now(&self) -> TrueTime {
         (self.steps.len() as u64 + 1) * STEP
     }
@@ -369,7 +370,8 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
             // The timeline has no event for a timer, so it begins the sentence without `record`.
             Action::Timer => self.sentence = format!("a timer of c{client} fires"),
             Action::Notified { node } => {
-                // A notification applies to a whole acquire, which is represented as attempt 0.
+                // A notification applies to a whole acquire, not to one attempt, so use the attempt
+                // number 0.
                 let token =
                     TokenName { client, acquire: entry.state.app.acquires_begun, attempt: 0 };
                 let notified = What::Notified { node, token };
@@ -501,7 +503,8 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
             before.state.requests().map(|(_, message)| RequestKey::new(client, message)).collect();
 
         for (_, message) in after.state.requests() {
-            // Each old request matches only once, so a further copy of it counts as new.
+            // Remove each match from `old_keys`, so that a second copy of an old request is
+            // described as newly sent.
             let is_old = remove_one(&mut old_keys, RequestKey::new(client, message));
             if !is_old {
                 self.describe_sent(client, message);

@@ -18,7 +18,8 @@ use crate::plan::{Fault, FaultKind, Keep, Plan, PlanError, Profile, Shape, Targe
 const TOLERATED_CLOCK_ERROR_MS: u64 = 250;
 const ROUNDING_MS: u64 = 1;
 /// If two grants are further apart than this gap plus the skew between nodes, the clocks alone keep
-/// their fences in order. The error counts twice, because both fences may be off.
+/// their fences in order. The gap is twice `TOLERATED_CLOCK_ERROR_MS` (plus rounding), because each
+/// of the two fences may be off by that much.
 pub(crate) const CLOCK_ORDER_GAP_MS: u64 = 2 * (TOLERATED_CLOCK_ERROR_MS + ROUNDING_MS);
 /// Like `CLOCK_ORDER_GAP_MS`, but for a reader after a node has rolled back to older data. This gap
 /// is one second longer, because a reader's fence uses the time in whole seconds.
@@ -159,7 +160,8 @@ pub(super) fn forgets_fences(plan: &Plan) -> bool {
 pub(super) fn is_guard_long_enough(plan: &Plan, order_gap_ms: u64) -> bool {
     let Plan { profile, shape, .. } = plan;
     let Some(guard_ms) = shape.restart_guard_ms else { return false };
-    // Only this profile assumes both bounded clocks and a guard that notices every loss of data.
+    // A guard can keep fences in order only in the synchronous profile. No other profile assumes
+    // both bounded clocks and a guard that notices every loss of data.
     if *profile != Profile::Synchronous {
         return false;
     }

@@ -12,7 +12,7 @@ use crate::plan::{
 
 const DAY_MS: u32 = 24 * 60 * 60 * 1_000;
 
-/// A limit on attempts so high that only the wait's timeout ends an acquire.
+/// A value for `max_attempts` that is so high that only `wait_ms` ends an acquire.
 const ENDLESS_ATTEMPTS: u32 = 1_000;
 const MIN_NODE_TIMEOUT_MS: u32 = 2;
 /// The drift of clocks in the asynchronous profile, which is far beyond any lock's allowance.
@@ -30,8 +30,8 @@ const FAULTY_RATE_FACTOR: i64 = 3;
 const MAX_FAULT_TTLS: u64 = 3;
 /// The smallest delay of a slow or reordering link.
 const MIN_DELAY_US: u64 = 100;
-/// A fault that would start after the horizon is moved into the first 90% of the period with
-/// faults.
+/// All faults end at `Shape::horizon_ms`, the length of a run's period with faults. If a fault's
+/// drawn start is not before that time, it is drawn again, within this percentage of `horizon_ms`.
 const LATEST_START_PERCENT: u64 = 90;
 const ALL_NODES_MASK: u64 = (1 << MAX_NODES) - 1;
 const ALL_CLIENTS_MASK: u64 = (1 << MAX_CLIENTS) - 1;
@@ -182,7 +182,7 @@ fn draw_shape(dice: &mut Dice, profile: Profile, sizes: Sizes) -> Shape {
             rate_ppm: dice.pick(&[0, max_rate_ppm(drift_ppm, profile)]),
             wall_skew_ms: dice.pick(&[0, 1, 30, 10_000, 40 * DAY_MS]),
         },
-        // The caller draws these two with another generator.
+        // The caller, `draw`, sets these two fields from a second generator.
         queues: false,
         older: None,
     }
@@ -215,7 +215,7 @@ fn draw_restart_guard_ms(dice: &mut Dice, profile: Profile, ttl_ms: u32) -> Opti
 }
 
 /// Draws which accesses the resource checks for their fence. Without fences, the result is always
-/// `Unfenced`, but a number is still drawn.
+/// `Unfenced`. A number is still drawn, because skipping it would shift all later draws.
 fn draw_resource_mode(dice: &mut Dice, fenced: bool) -> ResourceMode {
     use ResourceMode::{FencedReadsAndWrites, FencedWrites, Unfenced};
 
@@ -259,8 +259,8 @@ fn draw_network(dice: &mut Dice, latency_us: u32, ttl_ms: u32) -> Network {
     }
 }
 
-/// Returns the maximum drift of one clock. Within the assumptions, that is half of the lock's
-/// allowance `drift_ppm`, because two clocks can drift in opposite directions.
+/// Returns the maximum drift of one clock. Except in the asynchronous profile, that is half of the
+/// lock's allowance `drift_ppm`, because two clocks can drift in opposite directions.
 fn max_rate_ppm(drift_ppm: u32, profile: Profile) -> u32 {
     match profile {
         Profile::Synchronous | Profile::Lossy => drift_ppm / 2,
@@ -318,8 +318,8 @@ fn draw_fault(dice: &mut Dice, plan: &Plan, kind: Kind) -> Option<Fault> {
     let duration_us = draw_duration_us(dice, plan);
     let at_us = draw_start_us(dice, plan);
 
-    // An instantaneous fault discards the duration. It is drawn anyway, to keep the order of the
-    // draws.
+    // An instantaneous fault discards the duration. It is drawn anyway, because skipping it would
+    // shift all later draws and change the seed's plan.
     let for_us = if fault_kind.is_instant() { 0 } else { duration_us };
     Some(Fault { at_us, for_us, target, kind: fault_kind })
 }
@@ -487,7 +487,7 @@ fn draw_start_us(dice: &mut Dice, plan: &Plan) -> u64 {
         return at_us;
     }
 
-    // All faults end at the horizon, so draw an earlier time.
+    // The fault would start at or after `horizon_ms`, when all faults end, so draw an earlier time.
     dice.between(0, horizon_us * LATEST_START_PERCENT / 100)
 }
 

@@ -22,7 +22,7 @@ pub const MAX_CLIENTS: usize = 5;
 /// The maximum number of resources. They share only the nodes.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const MAX_RESOURCES: usize = 2;
-/// The maximum of `horizon_ms`: one day.
+/// The maximum of `horizon_ms`, the length of the period with faults: one day.
 const MAX_HORIZON_MS: usize = 86_400_000;
 /// The largest drift of a clock without faults: 50%.
 const MAX_RATE_PPM: u32 = 500_000;

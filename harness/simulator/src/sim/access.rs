@@ -17,7 +17,7 @@ use crate::judge;
 use crate::sim::world::{Due, World};
 use crate::system::{Client, System};
 
-/// Each kind of `AccessFault` affects one in this many trips.
+/// Each kind of `AccessFault` affects one in this many messages between a client and the resource.
 const FAULT_ONE_IN: u64 = 16;
 /// The longest stall, in ttls. It lets a write arrive long after its lease has ended.
 const MAX_STALL_TTLS: u64 = 2;
@@ -31,7 +31,7 @@ pub(super) struct Access {
     token: Token,
     fence: u64,
     step: Step,
-    /// The random bits for this trip.
+    /// The random bits for the message that is currently in flight.
     random: RandomBits,
 }
 
@@ -118,8 +118,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Handles the end of a trip. A read or write takes effect even if its sender has paused or
-    /// crashed since.
+    /// Handles the arrival of a read, a write or a response. A read or write takes effect even if
+    /// its sender has paused or crashed since.
     pub(super) fn access_arrives(&mut self, access: Access) {
         match access.step {
             Step::Read => self.serve_read(access),

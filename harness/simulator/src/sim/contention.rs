@@ -171,8 +171,9 @@ struct Simulation {
     config: Config,
     seed: u64,
     nodes: [Cell<QUEUE_CAPACITY>; NODES],
-    /// Each host's estimate of the nodes' clocks. Queue positions are timestamps, so without this
-    /// correction, a host whose clock is behind would jump the queue.
+    /// Each host's estimate of the nodes' clocks, with which it corrects its own clock. Queue
+    /// positions are timestamps, so without this correction, a host whose clock is behind would
+    /// jump the queue.
     node_clocks: [NodeClock; HOSTS],
     acquisitions: Vec<Acquisition>,
     workers: Vec<Worker>,

@@ -96,8 +96,7 @@ impl<S: System> World<'_, S> {
                 process.notified_attempt = Some(attempt.token());
             }
             (Handled::Notification, None) => self.checker.cover(Situation::NotifiedInVain),
-            // The new attempt was not triggered by a notification, so forget the previous one that
-            // was.
+            // This attempt was not triggered by a notification, so clear `notified_attempt`.
             (_, Some(_)) => process.notified_attempt = None,
             (_, None) => {}
         }
@@ -157,8 +156,8 @@ impl<S: System> World<'_, S> {
                 self.move_belief_end(client, lease);
             }
         } else if events.iter().any(|event| matches!(event, Event::Granted(_))) {
-            // Begin a belief only at a grant, because the application learns of a lease only from
-            // `Event::Granted`.
+            // Record a new lease only at `Event::Granted`: the application cannot rely on a lease
+            // before that event has told it about the lease.
             self.begin_belief(client, lease);
         }
     }

@@ -170,7 +170,8 @@ impl<S: System> World<'_, S> {
     }
 
     /// Rechecks all holders if the script has begun a quarantine, which shows as a change of
-    /// `guard`. A quarantined node backs the holders only until its quarantine ends.
+    /// `guard`. A quarantined node protects the holders' leases, because rivals cannot get its
+    /// vote. That protection ends with the quarantine, so it may end before a lease does.
     fn check_guard_change(&mut self, node: usize, before: &Snapshot<S::Node>) {
         let has_quarantine_begun = self.cluster.nodes[node].data.guard != before.guard;
         if has_quarantine_begun {

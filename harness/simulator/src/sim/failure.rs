@@ -131,7 +131,8 @@ struct Search<'a, S> {
 }
 
 impl<S: System> Search<'_, S> {
-    /// Returns the plan truncated at its violation, if the truncated plan still fails.
+    /// Returns a copy of the plan whose period with faults (`horizon_ms`) ends just after the
+    /// violation. Returns `None` if that copy is no shorter, or does not fail.
     fn end_at_violation(&mut self, plan: &Plan) -> Option<Plan> {
         let time = self.violated_at(plan)?;
         let horizon_ms = u32::try_from(time / MILLISECOND + 1).unwrap_or(u32::MAX);

@@ -1,8 +1,9 @@
 //! Injects the faults of a plan: applies each fault when it begins, and reverts it when it ends.
 //!
-//! A fault acts on nodes, clients, or the links between them. Faults may overlap, so crashes are
-//! counted, and clock rates and links are recomputed from all active faults. An instant fault, such
-//! as a flush, only begins.
+//! A fault acts on nodes, clients, or the links between them. Faults may overlap. So each process
+//! counts its active crashes, and restarts only when all have ended. Likewise, clock rates and
+//! links are recomputed from all active faults. An instant fault, such as a flush, has a beginning
+//! but no end.
 //!
 //! To *recheck* a holder is to verify that enough nodes still protect its lease.
 

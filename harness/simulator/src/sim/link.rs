@@ -18,7 +18,8 @@ use crate::sim::stage::Stage;
 use crate::sim::world::{World, topic};
 use crate::system::System;
 
-/// Without faults, a node timeout lasts at least this many one-way latencies.
+/// After the faults have ended, the average one-way latency is at most the node timeout divided by
+/// this number.
 const CALM_TRIPS_PER_TIMEOUT: u64 = 32;
 /// The number of connections on one link that are ordered independently of each other.
 const CONNECTIONS_PER_LINK: usize = 4;
@@ -89,7 +90,7 @@ struct TripChoices {
 
 impl TripChoices {
     const fn new(random: RandomBits) -> Self {
-        // The unused part belongs to `is_duplicated`.
+        // Skip the fourth part of the random bits, which `is_duplicated` uses.
         let [latency, is_straggler, is_lost, _] = random.split();
         let [straggler_delay, jitter, retransmit_delay, is_lost_in_cut] = random.remix().split();
         Self {
@@ -184,8 +185,8 @@ impl<S: System> World<'_, S> {
             return false;
         }
 
-        // Use the one part that `TripChoices` leaves unused, taken from the bits of the original
-        // request's trip to the node.
+        // Take the random bits of the original request's trip to the node, and use their fourth
+        // part. `TripChoices` leaves that part unused, so this choice is independent of the others.
         let original = 0;
         let [.., for_duplicate] =
             identity.trip_bits(self.settings.seed, original, Trip::ToNode).split();

@@ -282,8 +282,9 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Exempts a key from the cleanup checks if the reply to its acquire came after the client had
-    /// stopped waiting. The client cannot know that its request has set that key.
+    /// Sets `abandoned_acquire`, which exempts a key from the check for leftover keys. Call this if
+    /// the client has discarded the reply, or has stopped waiting for it. The client then cannot
+    /// know that its acquire has set the key.
     fn excuse_unknown_key(&mut self, client: usize, answer: &Answer) {
         let may_have_key = answer.asked == Asked::Acquire && answer.answered != Answered::Rejected;
         // Only a client with connections is excused, because closing a connection loses its

@@ -103,7 +103,8 @@ impl<S: System> World<'_, S> {
             lock.set_waiting(listens);
         }
 
-        // The checker enforces a budget only if the lock supports one.
+        // Tell the checker about the limit on commands per acquire only if the lock supports such a
+        // limit.
         if let Some(max_commands) = self.settings.waiting.budget_of(client)
             && lock.set_max_commands(max_commands)
         {

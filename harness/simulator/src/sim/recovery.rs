@@ -18,7 +18,7 @@ use crate::system::{Client, System};
 const ENDLESS_TIE_MESSAGE: &str =
     "clients that began at the same time keep each other from the lock";
 
-/// In lockstep, a node timeout lasts at least this many one-way latencies.
+/// In `Stage::Lockstep`, the one-way latency is at most the node timeout divided by this number.
 const LOCKSTEP_TRIPS_PER_TIMEOUT: u64 = 16;
 
 /// The clients' progress in the current stage.
@@ -116,7 +116,8 @@ impl<S: System> World<'_, S> {
         self.continue_as(stage);
     }
 
-    /// Switches to `stage` and schedules its deadline. The progress so far still counts.
+    /// Switches to `stage` and schedules its deadline. Unlike `enter_stage`, this keeps `progress`,
+    /// so earlier grants count towards the new stage's goal.
     fn continue_as(&mut self, stage: Stage) {
         self.stage = stage;
         if let Some(time_limit) = stage.time_limit(&self.settings) {
@@ -210,7 +211,8 @@ impl<S: System> World<'_, S> {
         self.stage.may_acquire()
     }
 
-    /// Counts a grant as progress in the current stage, if its acquire began after the faults.
+    /// Counts a grant towards the current stage's goal, if its acquire began after the faults had
+    /// ended.
     pub(super) fn record_progress(&mut self, client: usize) {
         let winner = &self.clients[client];
         // Don't count an acquire that began during the faults: it may have skipped nodes that have
@@ -223,8 +225,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Counts a failed attempt. Fails the run if the client has no rivals, or if a tie in
-    /// `Lockstep` has lasted too long.
+    /// Adds a failed attempt to `progress`. Fails the run if the stage has only one client, which
+    /// must succeed at its first attempt. Also fails it if a tie in `Lockstep` has lasted too long.
     pub(super) fn record_failed_attempt(&mut self) {
         self.progress.failed_attempts += 1;
 
@@ -295,7 +297,8 @@ impl<S: System> World<'_, S> {
     fn align_resting_clients(&mut self) {
         for client in 0..self.clients.len() {
             if self.is_resting(client) {
-                // In lockstep, every rest ends at a multiple of the ttl.
+                // In `Stage::Lockstep`, `begin_rest` schedules the next acquire for a multiple of
+                // the ttl, which aligns the clients.
                 self.begin_rest(client);
                 self.set_timer(client);
             }
@@ -381,8 +384,9 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Returns `true` if this key may remain on `node`. A client cannot know about a key if the
-    /// reply came after it had stopped waiting.
+    /// Returns `true` if this key may remain on `node`, because it is the link's
+    /// `abandoned_acquire`. A client cannot know about a key if the reply came after it had stopped
+    /// waiting.
     fn is_excused(&self, node: usize, token: Token) -> bool {
         let client = usize::from(TokenName::of(&token).client);
         self.links.get(client).is_some_and(|links| links[node].abandoned_acquire == Some(token))

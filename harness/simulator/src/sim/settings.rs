@@ -24,7 +24,8 @@ const MAX_CRASHED_WAITERS: u64 = 8;
 const QUEUED_DELAY_FACTOR: u64 = 5;
 /// How many retries a client gets after all faults have ended.
 const RECOVERY_RETRIES: u64 = 60;
-/// The safety factor on the time that keys and messages need to disappear.
+/// A safety factor in `recovery_timeout`. It multiplies the time that the keys and messages left
+/// over from the faults need to disappear.
 const LEFTOVER_MARGIN: u64 = 4;
 /// The maximum number of times that `delay_spread` doubles the retry delay, which prevents an
 /// overflow.
@@ -34,17 +35,19 @@ const MAX_DOUBLINGS: u32 = 16;
 const LEFTOVER_KEY_TTLS: u64 = 4;
 /// The commands that one attempt may send to each node: acquire, seal and release.
 const COMMANDS_PER_ATTEMPT: u32 = 3;
-/// To break a tie, two retry delays must be able to differ by this many round trips.
+/// Clients that have split the votes can only separate if their random retry delays differ enough.
+/// This is the required difference, in round trips.
 const TIE_BREAK_ROUND_TRIPS: u64 = 4;
 
 /// The length of a *cycle*: consecutive seeds select different `Variant`s, which repeat after this
 /// many seeds.
 const SEEDS_PER_CYCLE: u64 = 4;
-/// In one of this many cycles, a run with pollers makes every client poll, so that none listens.
+/// How rarely all clients poll. In one of this many cycles of seeds (see `SEEDS_PER_CYCLE`), the
+/// runs with pollers have no client that listens for notifications.
 const CYCLES_PER_ALL_POLL: u64 = 8;
 /// The maximum number of commands per acquire, for clients that have a budget.
 const COMMAND_BUDGET: u32 = 40;
-/// The largest skew or jump with which wall clocks still count as agreeing.
+/// The largest skew or jump of a wall clock for which `clocks_agree` still returns `true`.
 const MAX_CLOCK_ERROR_MS: u32 = 1_000;
 
 /// The plan's numbers in the units of the world: times are nanoseconds.
@@ -219,8 +222,8 @@ fn lingering_delay_of(fault: &Fault) -> u64 {
 /// Returns `true` if a client of a correct lock may never get its turn while other clients keep
 /// acquiring.
 fn may_starve(plan: &Plan, environment: Environment, waiting: &Waiting) -> bool {
-    // Pollers with a budget save commands, and therefore take their turns late. That delay can
-    // outlast a few attempts.
+    // A polling client with a limit on commands polls less often, so it notices its turn late. That
+    // delay can outlast a few attempts.
     let turns_are_late = waiting.has_pollers() && waiting.budget.is_some();
     turns_are_late || !are_positions_fair(plan, environment, waiting)
 }
@@ -250,7 +253,8 @@ fn can_break_ties(shape: &Shape, budget: Option<u32>) -> bool {
     spread >= TIE_BREAK_ROUND_TRIPS * round_trip && waits_long_enough
 }
 
-/// Returns how often an acquire can retry before its attempts or its budget run out.
+/// Returns how often an acquire can retry before it reaches `max_attempts`, or `budget`, its limit
+/// on commands.
 fn max_retries(shape: &Shape, budget: Option<u32>) -> u32 {
     let attempt_cost = COMMANDS_PER_ATTEMPT * u32::from(shape.nodes);
     let affordable_attempts = budget.unwrap_or(u32::MAX) / attempt_cost;
@@ -300,9 +304,11 @@ pub(super) enum WaitMode {
 /// Plans have no fields for these choices, so consecutive seeds cycle through a few `Variant`s.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiting {
-    /// In a run with pollers, one bit for each client: set if it polls, clear if it listens.
+    /// One bit for each client: set if it polls, clear if it listens. `None` in a run without
+    /// pollers.
     poller_mask: Option<u64>,
-    /// The budget of the clients that do not listen.
+    /// The maximum number of commands per acquire, for the clients that do not listen; `None` for
+    /// no limit.
     budget: Option<u32>,
 }
 
@@ -328,7 +334,8 @@ impl Waiting {
         Some(if polls { WaitMode::Poll } else { WaitMode::Listen })
     }
 
-    /// Returns the client's budget. Listeners have no limit.
+    /// Returns the client's maximum number of commands per acquire; `None` for no limit. A client
+    /// that listens for notifications never has a limit.
     pub(super) fn budget_of(&self, client: usize) -> Option<u32> {
         match self.mode_of(client) {
             Some(WaitMode::Listen) => None,
@@ -340,8 +347,9 @@ impl Waiting {
 /// Selects the clients that poll: a random subset, or sometimes all of them. Returns `None` if the
 /// run cannot have pollers.
 fn draw_poller_mask(plan: &Plan) -> Option<u64> {
-    // Use no pollers if the clocks disagree: a poller could then starve even if the lock is
-    // correct.
+    // Use no pollers if the clocks disagree. In a run with pollers, clients choose their own queue
+    // positions, which are timestamps. One client could then always be last, and starve even if the
+    // lock is correct.
     if !clocks_agree(plan) {
         return None;
     }

@@ -126,7 +126,8 @@ impl Stage {
         }
     }
 
-    /// In lockstep, rounds the time of an acquire up, so that all clients acquire together.
+    /// In `Lockstep`, rounds the time of an acquire up to a multiple of the ttl, so that all
+    /// clients acquire together. In other stages, returns `at` unchanged.
     pub(super) fn align(self, at: u64, settings: &Settings) -> u64 {
         if self == Self::Lockstep { at.next_multiple_of(settings.ttl) } else { at }
     }

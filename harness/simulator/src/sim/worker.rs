@@ -281,7 +281,8 @@ impl<S: System> World<'_, S> {
         let reading = self.clients[client].read_clock(self.schedule.now());
         self.checker.release(client, reading);
 
-        // Rest first, because `pass_to_lock` sets the timer for the worker's next step.
+        // Call `begin_rest` first: it chooses the time of the worker's next step, and
+        // `pass_to_lock` then sets the timer for that time.
         self.begin_rest(client);
         self.pass_to_lock(client, Input::Release);
     }

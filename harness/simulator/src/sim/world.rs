@@ -206,7 +206,8 @@ impl<'a, S: System> World<'a, S> {
         Ok(world)
     }
 
-    /// Schedules the beginning and the end of each fault, both no later than the horizon.
+    /// Schedules the beginning and the end of each fault. Both are capped at `horizon`, the time at
+    /// which all faults end.
     fn schedule_faults(&mut self) {
         let horizon = self.settings.horizon;
         for (number, fault) in self.faults.iter().enumerate() {

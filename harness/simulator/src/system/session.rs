@@ -226,7 +226,8 @@ impl SessionClient {
         for index in 0..self.sessions.len() {
             let is_due = self.sessions[index].wake_at.is_some_and(|at| at <= self.now);
             if recipient == Some(index) {
-                // The input has advanced the session's time, so the session needs no timeout.
+                // The session has already seen the current time with the input, so it needs no call
+                // of `handle_timeout`.
                 self.drain_outputs(index, out);
             } else if is_due {
                 self.sessions[index].session.handle_timeout(self.now);
@@ -362,7 +363,8 @@ pub(crate) enum SessionBug {
     None,
     /// The driver drops a session as soon as its lock is idle, without waiting for late replies.
     EndsWhenIdle,
-    /// A node's acceptance in one round also counts in the next, until the node replies again.
+    /// A node's acceptance in one round is also reported as its vote in the next round, until the
+    /// node replies again.
     EarlierAnswers,
     /// An extension revives a lease after the application has seen its end.
     Revived,
@@ -464,7 +466,8 @@ impl PlantedSession {
             if self.is_cancelled {
                 *cause = Cause::NoQuorum;
             }
-            // Lift the budget of commands now, when only releases are left to send.
+            // `CostlyReleases` removes the limit on commands. The acquire has failed, so this
+            // affects only the releases that are left to send.
             if self.bug == SessionBug::CostlyReleases {
                 self.session.set_max_commands(u32::MAX);
             }
@@ -493,8 +496,8 @@ impl DerefMut for PlantedSession {
     }
 }
 
-/// Counts the responses to a session's latest round. Nodes in `stale_acceptances` that have not
-/// responded count as accepted.
+/// Tallies the responses to a session's latest round. A node in `stale_acceptances` that has not
+/// responded is tallied as having accepted.
 fn count_votes(session: &Session, stale_acceptances: NodeSet) -> Tally {
     let all_nodes = (0..).map_while(NodeId::new);
 

@@ -196,7 +196,8 @@ impl<const WAITERS: usize> Node for Cell<WAITERS> {
     }
 
     fn add_hints(&self, now: WallMillis, request: &mut CoreRequest) {
-        // `Readers` computes a waiter's queue position, even for a lock without readers.
+        // The method that tells a polling client where it stands in the queue belongs to `Readers`.
+        // This cell has no readers, so pass an empty list.
         let no_readers = Readers::<0>::default();
         request.add_hints(now, self, &no_readers);
     }

@@ -60,7 +60,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
         let Some(fence) = lease.fence else { return Ok(()) };
         let fence = fence_to_u32(fence.get());
-        // Clear the floor at a grant, even if a faulty lock keeps acquiring.
+        // Clear the floor here too: `apply_effects` keeps it if a faulty lock goes on acquiring
+        // after its grant.
         state.fence_floors[client] = NO_FENCE;
 
         if let Some(violated) = self.check_fence(state, &lease.token, fence, floor) {
@@ -143,7 +144,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         self.bounds.fences.is_some() && self.is_enabled(invariant)
     }
 
-    /// Returns the floor for an acquire that `client` begins in `state`.
+    /// Returns the *floor* for an acquire that `client` begins in `state`: the number that its
+    /// fence must exceed.
     pub(super) fn fence_floor(&self, state: &State, client: usize) -> u32 {
         let granted = &state.granted_fences;
         if self.is_reader[client] {

@@ -121,8 +121,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
         for &subscriber in subscribers {
             let key = ExecutionKey { node_state, op_id: request.op_id, subscriber };
-            // Stop if the node does not get as far as notifying this waiter: it notifies no later
-            // waiter either.
+            // Stop if the node does not get as far as notifying this waiter. `subscribers` is in
+            // queue order, so the node would not reach the remaining ones either.
             let Some(execution) = self.execute(key, cache) else { break };
 
             if subscriber != Subscriber::Absent {
@@ -195,8 +195,9 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// Drops requests that can change neither their client nor their node, so that they do not
     /// multiply the states. An example is a release that expects no reply, for a key that is gone.
     ///
-    /// `prunable_nodes` lists the nodes whose requests cannot change the client, so this only
-    /// checks whether they can change the node.
+    /// The client's `prunable_nodes` are the nodes to which it has requests that expect no reply.
+    /// Such requests cannot change the client, so this only checks whether they can change the
+    /// node.
     fn prune(&self, mut state: State) -> State {
         for client in 0..self.bounds.clients {
             for node_id in self.client(state.clients[client]).prunable_nodes {
