@@ -31,10 +31,10 @@ use crate::plan::{FaultKind, Target};
 /// The value that `OccupyKey` writes into a lock's key, to imitate another program.
 pub(super) const FOREIGN_VALUE: &str = "the-key-of-another-program";
 
-/// The commands that count as lock commands if the lock keys are unknown.
+/// The commands that are assumed to write a lock's key if the harness does not know the keys.
 const LOCK_COMMANDS: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
-/// The commands with which some clients read a key before they lock it. A fault that hits only one
-/// command has to skip these reads, or it would miss the write that follows.
+/// Commands that only read a key. Some clients send one before they lock the key. A fault that hits
+/// only one command has to skip these reads, so that it hits the write that follows.
 const READ_COMMANDS: [&str; 7] = ["GET", "EXISTS", "TTL", "PTTL", "WATCH", "HGET", "HEXISTS"];
 
 const MILLION: i128 = 1_000_000;
@@ -53,7 +53,8 @@ pub(super) struct FaultContext {
     pub(super) network: Arc<Network>,
     /// The key of each resource. Empty if the keys are unknown.
     pub(super) keys: Vec<String>,
-    /// Recognizes lock commands whose keys are not known in advance. If set, it overrides `keys`.
+    /// A predicate that recognizes lock commands, for runs whose keys are not known in advance. If
+    /// it is `None`, lock commands are recognized by `keys`.
     pub(super) filter: Option<Filter>,
     /// The database of the keys.
     pub(super) database: u32,
@@ -137,8 +138,9 @@ pub(super) fn is_reading(command: &Command) -> bool {
 
 /// Returns `true` if any of these faults may have taken effect.
 ///
-/// Pauses, cuts and delays count even without evidence, because they only delay commands. The
-/// caller must check that the clients sent commands to their targets.
+/// A pause, a cut or a delay yields `true` even without evidence: it only delays commands, which
+/// shows only in the command log. So the caller must check that the clients have sent commands to
+/// the fault's target.
 pub(super) fn has_fired(faults: &[Fault], records: &[FaultRecord]) -> bool {
     let has_evidence = records.iter().any(|record| record.evidence.is_some());
     has_evidence || faults.iter().any(shows_only_in_command_log)
@@ -192,14 +194,14 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
     }
     sleep(Duration::from_millis(fault.at_ms.into())).await;
 
-    // Date a wall clock skew from the start of the run, because a client's wall clock is faked from
-    // the moment it starts.
+    // Record a `WallSkew` fault as beginning at time zero, because a client's wall clock is faked
+    // from the moment that the client starts.
     let is_skew = matches!(fault.kind, FaultKind::WallSkew { .. });
     let began = if is_skew { Duration::ZERO } else { context.recorder.now() };
     let injection = Injection::new(&context, index, fault);
     let result = injection.run().await;
-    // Announce the fault here in case it was instantaneous or has failed. A fault with a duration
-    // has already announced itself.
+    // Tell a waiting rehearsal that it can go on, in case the fault was instantaneous or has
+    // failed. A fault with a duration has already done so when it took effect.
     injection.announce_in_effect();
     let ended = context.recorder.now();
     let has_moved_clocks = injection.has_moved_clocks.into_inner();
@@ -234,14 +236,16 @@ fn record_events(
     recorder.note(began, process, What::FaultBegan { fault: index });
     recorder.note(ended, process, What::FaultEnded { fault: index });
 
-    // The crash of a client is recorded by the worker that kills it.
+    // Record a crash here only for a node. The crash of a client is recorded by the worker that
+    // kills it.
     if let (FaultKind::Crash { .. }, Target::Node(_)) = (fault.kind, fault.target) {
         recorder.note(began, process, What::Crashed);
         recorder.note(ended, process, What::Restarted);
     }
 
-    // A `Clock` event gives the state of a clock from then on: its offset and its drift rate. The
-    // offset counts only this fault, so it starts at 0.
+    // Record a clock fault as two `Clock` events, at its start and at its end. Each gives the
+    // clock's offset (`ahead`) and its drift rate from then on. The offset leaves out the effect of
+    // other faults, so it starts at 0.
     if let FaultKind::Rate { ppm } = fault.kind {
         let gained_nanos = (ended - began).as_nanos() as i128 * i128::from(ppm) / MILLION;
         let ahead_nanos = i64::try_from(gained_nanos).unwrap_or(0);

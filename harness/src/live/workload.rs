@@ -27,7 +27,8 @@ use super::scale::Scale;
 use crate::history::What;
 use crate::judge::Resource;
 
-/// Spreads the seeds of plans apart, so that the workers of neighbouring seeds differ.
+/// A worker's seed is the plan's seed times this number, plus an offset for the client. The
+/// multiplication gives the workers of consecutive plan seeds different seeds.
 const SEED_STRIDE: u64 = 31;
 
 /// The effect of a fault on a client.
@@ -45,7 +46,7 @@ pub(super) enum Order {
 #[derive(Debug)]
 pub(super) struct Shared {
     plan: Arc<Plan>,
-    /// The factor by which timeouts are stretched on a slow machine.
+    /// The factor by which timeouts are multiplied on a slow machine.
     scale: Scale,
     recorder: Arc<Recorder>,
     resources: Vec<NamedResource>,
@@ -147,7 +148,8 @@ impl Worker {
         }
 
         self.cancel_reservation();
-        // Close the channel and drop its orders, so that no fault waits for a stopped worker.
+        // Replace `orders` with a closed channel. That drops the queued orders and makes new ones
+        // fail, so no fault waits for a reply from this stopped worker.
         let (_, closed_channel) = mpsc::channel(1);
         self.orders = closed_channel;
         self
@@ -160,8 +162,8 @@ impl Worker {
 
     /// Returns the client's errors and stderr. Dropping its adapter kills the process.
     pub(super) fn into_output(mut self) -> Output {
-        // An invalid line of output is recorded as a crash, since it may be a dying runtime's last
-        // message. If the process still runs, it was not a crash.
+        // Take back a recorded crash if the process is still running. `abandon` records an invalid
+        // line of output as a crash, because the line may be the last message of a dying runtime.
         if self.output.crashed_at.is_some() && self.adapter.is_running() {
             self.output.crashed_at = None;
         }

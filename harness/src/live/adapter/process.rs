@@ -24,7 +24,8 @@ use crate::live::node::clock::forget_shared_memory;
 use crate::live::process::Process;
 use crate::live::text::shorten;
 
-/// How long to wait for the end of stderr, which a child of the process may keep open.
+/// How long to wait for stderr to close once a process has ended. The wait is limited because a
+/// child of the process may keep the pipe open.
 const STDERR_TIMEOUT: Duration = Duration::from_millis(200);
 /// The interval at which to check whether the process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -338,15 +339,16 @@ impl Adapter {
         line.push('\n');
 
         self.outstanding = Some(Outstanding { id, what, sent: Instant::now() });
-        // Treat a full queue as a hang: it fills up only if the process has stopped reading.
+        // If the queue of requests is full, report a hang immediately. The queue fills up only if
+        // the process has stopped reading its stdin.
         if let Some(requests) = &self.pipes.requests
             && let Err(TrySendError::Full(_)) = requests.try_send(line)
         {
             return Err(AdapterError::Hung { what, after: Duration::ZERO });
         }
 
-        // Wait for a reply even if the process has closed its stdin: its earlier output may say
-        // why.
+        // Wait for a reply even if the request could not be sent because the process has closed its
+        // stdin. The output that the process has already written may explain why.
         self.wait_for_reply(parse, patience).await
     }
 
@@ -356,8 +358,8 @@ impl Adapter {
         parse: impl FnOnce(Fields) -> Result<T, Flaw>,
         patience: Duration,
     ) -> Result<Answer<T>, AdapterError> {
-        // No request is outstanding only if `overdue` was called at the wrong time. Return `Busy`,
-        // because that misuse has no dedicated error.
+        // A request is always outstanding here, unless `overdue` was called although no request had
+        // timed out. Return `Busy` for that misuse, which has no dedicated error.
         let Some(Outstanding { id, what, sent }) = self.outstanding else {
             return Err(AdapterError::Busy);
         };
@@ -388,8 +390,8 @@ impl Adapter {
     async fn exit_error(&mut self) -> AdapterError {
         let status = self.wait_for_exit(EXIT_TIMEOUT).await;
 
-        // Wait briefly for the rest of stderr. The thread that reads it drops its `Arc` once it has
-        // read everything.
+        // Wait briefly for the rest of stderr. The thread that reads it holds the only other
+        // reference to `pipes.stderr`, so a count of 1 means that it has read everything.
         let until = Instant::now() + STDERR_TIMEOUT;
         while Arc::strong_count(&self.pipes.stderr) > 1 && Instant::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -526,8 +528,9 @@ fn read_stdout(
                 if losses.try_send(Loss { handle, read: read_at }).is_ok() {
                     continue;
                 }
-                // `losses` is full. Waiting for room would delay the replies, so queue an error
-                // instead, which fails the next request.
+                // The `losses` channel is full. Don't wait for room, which would hold up the
+                // replies that follow. Queue an error in `replies` instead, so that the next
+                // request fails.
                 Err(invalid(format!("more than {MAX_LOSSES} lost events that nobody waits for")))
             }
             Err(flaw) => Err(invalid(flaw)),

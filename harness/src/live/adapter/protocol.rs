@@ -320,7 +320,8 @@ impl Line {
     }
 }
 
-/// The maximum validity, which is longer than any ttl that the harness requests.
+/// The cap on a validity that a client reports: one day, which is longer than any ttl that the
+/// harness requests.
 const VALID_MAX_MS: f64 = 86_400_000.0;
 
 impl Fields {
@@ -361,8 +362,8 @@ impl Fields {
         Ok(Grant { handle, valid, fence: self.fence })
     }
 
-    /// Returns the reported validity, capped at `VALID_MAX_MS`. A library whose subtraction has
-    /// wrapped around can report a huge value.
+    /// Returns the reported validity, capped at `VALID_MAX_MS`. The cap is needed because a library
+    /// can report a huge value if its calculation of the remaining time has underflowed.
     pub(super) fn valid(&self) -> Result<Duration, Flaw> {
         let ms = self.valid_ms.ok_or("the reply has `valid_ms`, how long the lock is good for")?;
         if !ms.is_finite() || ms < 0.0 {

@@ -28,8 +28,8 @@ fn redact_line(line: &str) -> String {
     // Strip ANSI color codes first. A code in the middle of a secret would keep the secret from
     // being recognized.
     let line = without_ansi(line);
-    // Redact known secrets before applying the heuristics, which could hide only a part of a
-    // secret.
+    // Redact known secrets first, and only then words that look like tokens. In the other order,
+    // `hide` could replace part of a known secret, and the rest would no longer be recognized.
     let safe = hide_secrets(&redlatch::redact(&line));
     let safe = hide(&safe, "+=/", is_padded_base64);
     let safe = hide(&safe, "+=-_", is_token);
@@ -42,8 +42,8 @@ fn redact_line(line: &str) -> String {
 
 /// Returns a name that no other run uses, and that [`redact`] does not mistake for a token.
 ///
-/// The random part has only digits. The dot after it keeps it a separate word, even if the caller
-/// appends text to the name.
+/// The name is `NUMBER.label`. The random number has no letters, so it does not look like a token.
+/// The dot keeps it a separate word, even if the caller appends text to the name.
 pub(crate) fn unique_name(label: &str) -> String {
     let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
     format!("{random}.{label}")
@@ -67,8 +67,10 @@ fn hide(text: &str, signs: &str, is_secret: fn(&str) -> bool) -> String {
     redacted
 }
 
-/// Returns `true` if `word` has mixed case and ends with base64 padding. Without the padding,
-/// base64 that contains a `/` would look like a path.
+/// Returns `true` if `word` has mixed case and ends with the base64 padding `=`.
+///
+/// The padding is required because base64 may contain `/`, and could not otherwise be distinguished
+/// from a path.
 fn is_padded_base64(word: &str) -> bool {
     word.ends_with('=')
         && word.contains(|c: char| c.is_ascii_uppercase())

@@ -343,8 +343,8 @@ fn to_ms(duration: Duration) -> f64 {
 
 fn write_line(line: &Value) {
     let mut out = io::stdout().lock();
-    // Ignore a write error. It means that the harness has exited, and the end of stdin then ends
-    // this process.
+    // Ignore a write error, which means that the harness has exited. Stdin is then closed too, and
+    // `read_stdin` exits this process.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 

@@ -4,8 +4,8 @@
 //! fault, `sustain` it for its planned duration, and undo it. Each returns its evidence. Cuts and
 //! delays return none, because only the command log shows whether they affected a command.
 //!
-//! Faults that aim at one lock use the *first key*, the key of the run's first resource. A *lock
-//! command* is one that may write a lock's key.
+//! Faults that aim at one lock use the key of the run's first resource. A *lock command* is one
+//! that may write a lock's key.
 
 mod clocks;
 
@@ -29,7 +29,8 @@ use crate::plan::{Direction, FaultKind, Keep, Tier};
 /// The delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// How long to try to occupy a key, or to wait for the command that a fault targets.
+/// How long `occupy_key` tries to set its key, and how long `wait_until_fired` waits for a matching
+/// command.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval between flushes of the script cache.
@@ -45,7 +46,8 @@ const DELETE_IF_SAME: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then retu
 /// The reply of `PTTL` for a key that never expires.
 const NO_EXPIRY: i64 = -1;
 
-/// Immediate evidence that a fault took effect. Evidence from the command log is added later.
+/// Phrases for the report that show that a fault took effect, such as "n1 lost its keys". Evidence
+/// from the command log is added later.
 type Evidence = Vec<String>;
 
 /// A fault, and the nodes, clients and links that it targets.
@@ -61,7 +63,8 @@ pub(super) struct Injection<'a> {
     clients: Vec<usize>,
     /// The targeted link, or all links of the targeted nodes and clients.
     link_ids: Vec<LinkId>,
-    /// Whether a jump has changed the `TIME` of its nodes, and not only the ttls of their keys.
+    /// Whether a clock jump has really changed the `TIME` of all its nodes. It is `false` if the
+    /// jump was emulated by changing the ttls of their keys.
     pub(super) has_moved_clocks: AtomicBool,
 }
 
@@ -97,7 +100,8 @@ impl<'a> Injection<'a> {
         reason = "the other faults exist only in simulations"
     )]
     pub(super) async fn run(&self) -> Result<Evidence, NodeError> {
-        // A crash or a pause hits either clients or nodes. With `Target::All`, it hits the clients.
+        // A crash or a pause hits either clients or nodes, never both. `Target::All` includes both,
+        // and in that case the fault hits the clients.
         let targets_clients = !self.clients.is_empty();
 
         match self.kind {
@@ -124,7 +128,8 @@ impl<'a> Injection<'a> {
             FaultKind::DropReply => self.drop_reply(Then::Hang).await,
             FaultKind::ResetReply => self.drop_reply(Then::Reset).await,
             FaultKind::OccupyKey => self.occupy_key().await,
-            // `check` explains why real servers cannot have this kind of fault.
+            // Real servers cannot have the remaining kinds of fault. Let `FaultKind::check` provide
+            // the reason for the error.
             other => match other.check(Tier::Live) {
                 Ok(()) => Err(injection_error("the plan", &"nothing injects this fault")),
                 Err(error) => Err(injection_error("the plan", &error)),
@@ -136,7 +141,8 @@ impl<'a> Injection<'a> {
     /// in other runs. Repeated calls are harmless.
     pub(super) fn announce_in_effect(&self) {
         if let Some(sender) = &self.context.effect_sender {
-            // The receiver is dropped once the initial faults are in effect.
+            // Ignore a send error: the rehearsal drops the receiver once its initial faults are in
+            // effect.
             let _ = sender.send(self.index);
         }
     }
@@ -168,11 +174,14 @@ impl<'a> Injection<'a> {
         Ok(evidence)
     }
 
-    /// Kills and restarts one node. Returns no evidence if a power loss has preserved the first
-    /// key.
+    /// Kills and restarts one node, and returns the evidence.
+    ///
+    /// Returns `None` if the crash is a power loss (`Keep::Synced`), and the key of the run's first
+    /// resource has survived it.
     async fn crash_node(&self, node: usize, keep: Keep) -> Result<Option<String>, NodeError> {
-        // Read the key beforehand only for a power loss (`Keep::Synced`). In the other cases, it is
-        // already known whether the key survives.
+        // For a power loss (`Keep::Synced`), read the lock's key before the crash, to see
+        // afterwards whether it has survived. With `Keep::All` and `Keep::Nothing`, that is known
+        // in advance.
         let value_before = match keep {
             // Ignore errors, because another fault may have stopped the node already.
             Keep::Synced => self.dump_first_key(node).await.unwrap_or_default(),
@@ -222,10 +231,12 @@ impl<'a> Injection<'a> {
         let replica = self.context.nodes.len() - 1;
         self.stop_replication(replica).await?;
         if self.context.controls_clients() {
-            // Delete the key on the replica, which may still store the previous holder's key. That
-            // would keep a second client out, and so hide the lost lock. Don't do this in a
-            // rehearsal: a user's application does not wait for this fault, so the key may belong
-            // to a current holder.
+            // Delete the lock's key on the replica, which may still have it from the previous
+            // holder. That old key would keep a second client out after the failover, and so hide
+            // that the lock is lost.
+            //
+            // Don't do this in a rehearsal: a user's application does not wait for this fault, so
+            // the key may belong to a current holder.
             let key = self.context.first_key();
             self.on_node(replica, move |server| server.command(&["DEL", &key])).await?;
         }
@@ -261,8 +272,8 @@ impl<'a> Injection<'a> {
                 self.on_node(node, |server| server.flush_scripts()).await?;
                 flushes += 1;
             }
-            // Announce the fault here, because this loop replaces `sustain`. Announcements after
-            // the first have no effect.
+            // Tell a waiting rehearsal that the fault is in effect. Other faults do that in
+            // `sustain`, which this one does not call. Repeating the announcement is harmless.
             self.announce_in_effect();
             sleep(SCRIPT_FLUSH_INTERVAL).await;
         }
@@ -270,7 +281,7 @@ impl<'a> Injection<'a> {
         if flushes == 0 {
             return Ok(Evidence::new());
         }
-        // This counts the flushes of all nodes together.
+        // `flushes` is the total over all targeted nodes.
         Ok(vec![format!("{flushes} times")])
     }
 
@@ -309,7 +320,8 @@ impl<'a> Injection<'a> {
         }
     }
 
-    /// Returns the serialized value of the first key, or `None` if the key does not exist.
+    /// Returns the serialized value of the first resource's lock key on `node`, or `None` if the
+    /// key does not exist.
     ///
     /// Unlike `GET`, `DUMP` also works for clients that store a lock in a hash.
     async fn dump_first_key(&self, node: usize) -> Result<Option<Vec<u8>>, NodeError> {
@@ -318,8 +330,8 @@ impl<'a> Injection<'a> {
         self.on_node(node, move |server| server.query_in(database, &["DUMP", &key])).await
     }
 
-    /// Deletes all keys. The flush counts as evidence only if the database of the locks was not
-    /// empty.
+    /// Deletes all keys on the targeted nodes. Returns evidence only for nodes that had a key in
+    /// the locks' database.
     async fn flush(&self) -> Result<Evidence, NodeError> {
         let database = self.context.database;
 
@@ -331,7 +343,7 @@ impl<'a> Injection<'a> {
         .await
     }
 
-    /// Lowers the nodes' memory limits until they evict the first key.
+    /// Lowers the nodes' memory limits until they evict the first resource's lock key.
     async fn evict(&self) -> Result<Evidence, NodeError> {
         let database = self.context.database;
 
@@ -345,7 +357,7 @@ impl<'a> Injection<'a> {
         .await
     }
 
-    /// Calls `remove` with each targeted server and the first key.
+    /// Calls `remove` with each targeted server and the first resource's lock key.
     ///
     /// `remove` returns how many keys it has affected. Unless that count is 0, the evidence gets
     /// the node's name followed by `effect`, as in "n1 lost its keys".
@@ -370,7 +382,7 @@ impl<'a> Injection<'a> {
     /// are deleted, which leaves the targeted nodes free for other clients.
     async fn occupy_key(&self) -> Result<Evidence, NodeError> {
         let cues = &self.context.cues;
-        // On a slow machine, the run stretches all its times by this scale.
+        // Apply `cues.scale`, the factor by which a run lengthens all its times on a slow machine.
         let ttl = cues.scale.of(FOREIGN_KEY_TTL);
         let deadline = Instant::now() + cues.scale.of(TARGET_TIMEOUT);
 
@@ -497,9 +509,9 @@ impl<'a> Injection<'a> {
             rules.push(link.inject(next_lock_command, fault));
         }
 
-        // The lock command cannot arrive while its sender is still waiting for this fault to begin.
-        // So notify both possible senders: a rehearsal of a user's application, and client 0 of a
-        // scenario.
+        // Announce the fault now, before it has hit a command. The sender of that command is
+        // waiting for the announcement, and sends nothing until then. The sender is either a
+        // rehearsal of a user's application or client 0 of a scenario, so notify both.
         self.announce_in_effect();
         self.context.cues.announce_fault_begun();
         rules
@@ -508,7 +520,7 @@ impl<'a> Injection<'a> {
     /// Waits until the rule fires. Returns `false` on a timeout.
     async fn wait_until_fired(&self, rule: &Rule) -> bool {
         let has_fired = || rule.struck() > 0;
-        // On a slow machine, the run stretches all its times by this scale.
+        // Apply `cues.scale`, the factor by which a run lengthens all its times on a slow machine.
         let deadline = Instant::now() + self.context.cues.scale.of(TARGET_TIMEOUT);
         while !has_fired() && Instant::now() < deadline {
             sleep(RETRY_DELAY).await;
@@ -623,8 +635,8 @@ fn delete_foreign_key(server: &dyn Node, key: &str) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Deactivates the proxy `rules`. Returns evidence that states the number of commands that they
-/// have affected, or no evidence if that number is zero.
+/// Deactivates the proxy `rules`. Returns evidence such as "it struck 3 commands", or no evidence
+/// if the rules have not affected any command.
 fn release_rules(rules: &[Rule]) -> Evidence {
     rules.iter().for_each(Rule::release);
 

@@ -78,8 +78,9 @@ struct Request {
 struct PendingReply {
     log_entry: Entry,
     action: ReplyAction,
-    /// The rule that has fired on the command, if the rule has to count this reply. Tests can wait
-    /// for that count.
+    /// The rule whose count of replies goes up when this reply arrives. Tests wait for that count
+    /// with `Rule::wait_answered`. `None` if no rule has fired on the command, or if the rule
+    /// counts the reply to its duplicate instead.
     rule: Option<Arc<RuleShared>>,
 }
 
@@ -174,7 +175,7 @@ async fn join_halves(
             // The client may have half-closed the connection, so keep writing replies.
             Close::Graceful => match writes.await {
                 AfterReplies::Close(close) => close,
-                // Nothing is left to read.
+                // The client has stopped sending, so there are no more commands to read.
                 AfterReplies::KeepReading => Close::Graceful,
             },
             Close::Reset => Close::Reset,
@@ -211,8 +212,8 @@ async fn read_requests(
             continue;
         }
 
-        // `route` also logs the command. Sending fails only if the server is gone, and then
-        // `write_replies` closes the connection.
+        // Ignore send errors below. Sending fails only if the server is gone, and in that case
+        // `write_replies` closes the connection. The command is logged by `route`.
         match route(frame, command, shared) {
             Route::Once(request) => {
                 let _ = requests.send(request).await;
@@ -222,8 +223,8 @@ async fn read_requests(
                 let _ = requests.send(duplicate).await;
             }
             Route::Lost(Then::Reset) => return Close::Reset,
-            // Do not return: that would end the server side, and so close a connection that is
-            // meant to hang.
+            // Keep reading, so that the connection hangs. Returning would drop `requests`, which
+            // ends the server side and closes the connection.
             Route::Lost(Then::Hang) => has_lost_request = true,
         }
     }
@@ -249,7 +250,8 @@ async fn write_replies(
                     return AfterReplies::Close(Close::Graceful);
                 }
             }
-            // The server has replied to a duplicate, which the proxy sent and the client did not.
+            // Write nothing. This reply is for a duplicate that the proxy has added, so the client
+            // does not expect it.
             Delivery::Nothing => {}
             Delivery::Lost(Then::Reset) => return AfterReplies::Close(Close::Reset),
             // Returning drops the queue, which makes the server side discard later replies.
@@ -266,11 +268,12 @@ enum Route {
         original: Request,
         duplicate: Request,
     },
-    /// Never. The connection then hangs or is reset.
+    /// The server never receives the command. The connection hangs or is reset, as `Then` says.
     Lost(Then),
 }
 
-/// Logs `command`, and routes `frame`, its raw bytes, by the rule that matches it.
+/// Logs `command`, and decides whether, when and how often the server gets it. `frame` has the
+/// command's raw bytes.
 ///
 /// Two things affect a command: the delay of its link, and at most one rule.
 fn route(frame: Vec<u8>, command: Command, shared: &Shared) -> Route {
@@ -290,7 +293,8 @@ fn route(frame: Vec<u8>, command: Command, shared: &Shared) -> Route {
         Fault::DropReply(then) => request.pending.action = ReplyAction::Lose(then),
         Fault::DropRequest(then) => return Route::Lost(then),
         Fault::Duplicate => {
-            // The rule counts only the duplicate's reply, which shows that both copies have run.
+            // Attach the rule to the duplicate, and not to the original. The duplicate's reply
+            // comes second, so `Rule::wait_answered` returns only when both copies have run.
             let pending = PendingReply {
                 log_entry: shared.log_command(command, Fate::Copied),
                 action: ReplyAction::Discard,
@@ -317,8 +321,8 @@ async fn run_server_side(
     requests: mpsc::Receiver<Request>,
     deliveries: mpsc::Sender<Delivery>,
 ) {
-    // The harness reads `uses` to learn whether a client has tried a node. Count before connecting,
-    // because the node may be down.
+    // Count this connection in `uses`, which tells the harness whether a client has tried to reach
+    // a node. Do so before connecting, because the node may be down.
     shared.state().uses += 1;
     let Ok(Ok(mut server)) = time::timeout(PATIENCE, TcpStream::connect(upstream)).await else {
         // The server is unreachable, so reset the client's connection. The proxy has accepted it
@@ -354,7 +358,8 @@ async fn write_requests(
         shared.wait_until_open(MessageKind::Request).await;
 
         let log_entry = pending.log_entry;
-        // Register the expected reply before writing, or it could be mistaken for a push.
+        // Queue the `PendingReply` before writing the command. If the reply arrived while that
+        // queue is empty, `read_replies` would mistake it for a push.
         if pending_sender.send(pending).is_err() {
             return;
         }
@@ -376,8 +381,8 @@ async fn read_replies(
 ) -> io::Result<()> {
     loop {
         let delivery = tokio::select! {
-            // Check the queue first. A command is queued before it is written, so its reply cannot
-            // end up in the second branch.
+            // Poll `pending_replies` first. Each command is queued there before it is written, so
+            // the second branch never mistakes a reply for a push.
             biased;
             next = pending_replies.recv() => match next {
                 // `write_requests` has ended, and all its commands have their replies.

@@ -49,7 +49,8 @@ pub struct Link {
     url: String,
     shared: Arc<Shared>,
     controls: mpsc::UnboundedSender<ControlMessage>,
-    /// Keeps the network's thread alive. The thread ends with its last link. Dropped last.
+    /// Keeps the thread that runs the proxies alive. That thread ends when the last link that uses
+    /// it is dropped. This field is declared last, so that it is dropped last.
     _host: Arc<Host>,
 }
 
@@ -333,10 +334,14 @@ impl Acceptor {
     }
 }
 
-/// Replies to a `Control`, but first lets the connections relay the data that has arrived.
-/// Otherwise a caller that immediately sends the next `Control` would starve the connections.
+/// Sends the result of a `Control` to the `Link`, after letting the connections relay the data that
+/// has arrived.
+///
+/// Without that step, a caller that sends one `Control` right after another would starve the
+/// connections.
 async fn reply_after_yield(done: SyncSender<io::Result<()>>, result: io::Result<()>) {
-    // The first yield polls the sockets, and the second runs the tasks that the poll has woken.
+    // Yield twice. The first yield lets the runtime poll the sockets, and the second lets it run
+    // the tasks that the poll has woken.
     task::yield_now().await;
     task::yield_now().await;
     let _ = done.send(result);
@@ -357,8 +362,9 @@ async fn accept(listener: Option<&Listener>) -> TcpStream {
 
 /// A listener that stops listening immediately when it is dropped.
 ///
-/// Closing the socket is not enough: while any thread spawns a process, the child holds a copy of
-/// every socket from its fork to its exec, and a copy of a listener keeps listening.
+/// Closing the socket is not enough. When any thread spawns a process, the child holds a copy of
+/// every socket between its fork and its exec. The port keeps listening for as long as that copy
+/// exists.
 struct Listener(TcpListener);
 
 impl Drop for Listener {

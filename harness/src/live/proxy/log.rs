@@ -15,7 +15,7 @@ use super::rule::{Command, Fault};
 /// The log's maximum size in bytes: a few hundred thousand lock commands.
 const MAX_BYTES: usize = 128 << 20;
 
-/// The approximate size of an entry without its texts.
+/// The approximate size of an entry in bytes, not counting the arguments of its command.
 const ENTRY_BYTES: usize = 256;
 
 /// The commands that the nodes of a network received.
@@ -30,7 +30,8 @@ pub struct Log {
 impl Log {
     /// Splits Redlatch's batches, which carry several locks, into one command for each lock.
     ///
-    /// Omits the commands that the node has skipped, because the client resends them.
+    /// Omits the commands of a batch that the node has not run. The client sends each of these
+    /// again separately.
     pub(in crate::live) fn without_batches(self) -> Self {
         let mut commands = Vec::new();
         for logged in self.commands {
@@ -162,15 +163,18 @@ struct Record {
     /// The estimated size of `log`.
     bytes: usize,
     max_bytes: usize,
-    /// The number of cleared entries, which is also the number of the first remaining entry.
+    /// How many entries `Recorder::clear` has removed so far. This is also the `Entry::number` of
+    /// the first entry that is still in `log`.
     cleared: usize,
 }
 
 /// A handle by which the proxy completes the entry of a command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
-    /// The command's position among all commands that were ever logged, including cleared ones. So
-    /// a late reply cannot complete a newer command's entry. `None` if the log was full.
+    /// The command's position among all commands that were ever logged. `None` if the log was full.
+    ///
+    /// The numbering continues when the log is cleared, so that a late reply to a cleared command
+    /// cannot be recorded in the entry of a newer one.
     number: Option<usize>,
 }
 

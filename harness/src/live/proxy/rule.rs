@@ -273,7 +273,8 @@ impl RuleShared {
 
     pub(super) async fn wait_released(&self) {
         let mut progress = self.progress.subscribe();
-        // The sender is a field of `self`, so the channel cannot be closed.
+        // Ignore the result. Waiting fails only if the sender is dropped, and `self` owns the
+        // sender.
         let _ = progress.wait_for(|now| now.is_released).await;
     }
 

@@ -71,8 +71,8 @@ impl Shared {
         let fate = rule.as_ref().map_or(Fate::Passed, |rule| Fate::Struck(rule.fault));
         let entry = self.log_command(command, fate);
 
-        // `fire` has only selected the rule. Count the firing after logging, because counting wakes
-        // a test that may then read the log.
+        // Call `note_fired` only now that the command is logged. It wakes a test that waits in
+        // `Rule::wait_struck`, and that test may read the log immediately.
         if let Some(rule) = &rule {
             rule.note_fired();
         }
@@ -100,7 +100,8 @@ impl Shared {
             Some(Direction::Both) => false,
         };
 
-        // The sender is a field of `self`, so the channel cannot be closed.
+        // Ignore the result. Waiting fails only if the sender is dropped, and `self` owns the
+        // sender.
         let _ = self.cut.subscribe().wait_for(is_open).await;
     }
 }

@@ -57,7 +57,7 @@ impl FaultPool {
         node_faults.extend([cut, FaultKind::Refuse, slow]);
         node_faults.extend(self.clock_and_data_faults(tolerated, jump));
 
-        // A client stores no data, so its crash keeps nothing.
+        // The value of `keep` does not matter for a client, which stores no data.
         let mut client_faults = vec![cut, FaultKind::Crash { keep: Keep::Nothing }];
         if tolerated.client_pauses {
             client_faults.push(FaultKind::Pause);
@@ -77,7 +77,8 @@ impl FaultPool {
         faults
     }
 
-    /// Decides from the client's claims which of the harsher faults one plan may have.
+    /// Chooses the classes of harsher faults that one plan may contain, based on the features that
+    /// the client declares.
     fn draw_tolerated(&self, rng: &mut Rng) -> Tolerated {
         // Give each plan either data loss or clock faults, never both. Fencing tokens stay in order
         // if nodes lose their data, or if clocks are wrong and keys vanish early, but not if both
@@ -95,8 +96,9 @@ impl FaultPool {
         Tolerated {
             data_loss,
             early_expiry: has_fencing && !prefers_data_loss,
-            // A slow clock only prolongs keys, so a client needs no feature to survive it. But it
-            // counts as a wrong clock, so it is not combined with data loss.
+            // A client needs no feature to survive a slow clock, which only prolongs keys. But a
+            // slow clock is a clock fault, so the rule above applies: don't combine it with data
+            // loss.
             slow_clocks: !data_loss,
             client_pauses: has_fencing,
         }
@@ -116,8 +118,9 @@ impl FaultPool {
         if self.nodes_can(node::Ability::Pause) {
             kinds.push(FaultKind::Pause);
         }
-        // Require `can_restart` although `ReadOnly` restarts nothing, so that it only hits servers
-        // that the harness owns: if the harness is killed meanwhile, the server stays read-only.
+        // Use `ReadOnly` only on servers that the harness owns, which `can_restart` indicates. The
+        // fault restarts nothing, but if the harness were killed during it, a user's own server
+        // would stay read-only.
         if can_restart && can_configure {
             kinds.extend([FaultKind::ReadOnly; 2]);
         }
@@ -127,7 +130,8 @@ impl FaultPool {
         kinds
     }
 
-    /// Returns the supported and tolerated faults that change how long a server keeps its keys.
+    /// Returns the faults that change how long a server keeps its keys. Includes only faults that
+    /// the nodes support, and that `tolerated` allows.
     fn clock_and_data_faults(&self, tolerated: Tolerated, jump: FaultKind) -> Vec<FaultKind> {
         let can_drift = self.nodes_can(node::Ability::ClockRate);
         let can_configure = self.nodes_can(node::Ability::Command);
@@ -135,7 +139,7 @@ impl FaultPool {
             self.nodes_can(node::Ability::Process) && self.nodes_can(node::Ability::Wipe);
 
         let mut kinds = Vec::new();
-        // Every client has to allow for a slight drift.
+        // Add a slight drift regardless of `tolerated`, because every client has to survive it.
         if can_drift {
             kinds.push(FaultKind::Rate { ppm: DRIFT_PPM });
         }
@@ -218,7 +222,8 @@ fn draw_times(shape: Shape, target: Target, kind: FaultKind, rng: &mut Rng) -> (
     if kind.is_instant() || kills_client {
         (short_start_ms, 0)
     } else if affects_one_command(kind) {
-        // Long enough for the command to time out in the client.
+        // Make the fault last for two node timeouts, so that the affected command times out in the
+        // client.
         (short_start_ms, shape.node_timeout_ms * 2)
     } else {
         let long_start_ms = rng.u32(0..=overlap_start_ms);

@@ -6,8 +6,9 @@
 //! Half of the plans are built around a hung node, and test that the client still gets locks. The
 //! others combine faults freely, even if no majority is left.
 //!
-//! Random plans name the scenario `RANDOM`, which has no faults itself. It drops each requirement
-//! that a client cannot meet under the plan's faults.
+//! A random plan names `RANDOM` as its scenario. That scenario has no faults of its own. Its
+//! requirements are adjusted to each plan: it drops any that a client cannot meet under the plan's
+//! faults.
 
 use std::ops::RangeInclusive;
 
@@ -83,8 +84,8 @@ impl Plans {
         self.draw_freely(seed)
     }
 
-    /// Draws a plan with a hung node and further faults. These end when the hang ends, and leave
-    /// the clients a majority.
+    /// Draws a plan in which one node hangs, and adds further faults. The added faults end when the
+    /// hang ends, and leave a majority of the nodes available.
     ///
     /// `template` is a plan of the scenario `node-hung`. It provides the shape and the workload.
     fn draw_around_hang(&self, template: Plan) -> Plan {
@@ -158,9 +159,10 @@ impl Plans {
     }
 }
 
-/// Returns `true` if a fault can be prolonged until a hang ends, while all clients keep working.
+/// Returns `true` if `fault` may be prolonged until the hang of a node ends. It must be a lasting
+/// fault, such as a cut, and must not target a client, because all clients have to keep working.
 ///
-/// Only lasting faults, such as a cut, are drawn with a duration above the ttl.
+/// A lasting fault is recognized by its duration: no other fault is drawn with one above the ttl.
 fn can_accompany_hang(fault: &Fault, ttl_ms: u32) -> bool {
     fault.for_ms > ttl_ms && !matches!(fault.target, Target::Client(_))
 }
@@ -170,8 +172,8 @@ fn can_accompany_hang(fault: &Fault, ttl_ms: u32) -> bool {
 fn keeps_grant_requirement(fault: Fault, plan: &Plan) -> bool {
     let mut with_fault = plan.clone();
     with_fault.faults.push(fault);
-    // Compare with the old plan: with a single node, the hang alone already lifts the requirement,
-    // and then any fault may be added.
+    // Compare with `plan`, instead of just requiring grants. If there is only one node and it
+    // hangs, `plan` already requires no grants, and any fault may be added.
     requires_grants(&with_fault) == requires_grants(plan)
 }
 

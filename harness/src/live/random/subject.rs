@@ -21,7 +21,7 @@ use crate::live::scenario::{SCENARIOS, Scenario, Sizes};
 use crate::live::{count, show_progress};
 use crate::report;
 
-/// The maximum number of tries for a plan whose faults miss the client.
+/// How many times a plan is run at most if its faults keep having no effect on the client.
 const MAX_TRIES: usize = 4;
 /// How many processes of the client compete.
 const CLIENTS: u8 = 3;
@@ -37,7 +37,7 @@ const MAX_NODES: u8 = 9;
 pub struct Subject {
     setup: Arc<Setup>,
     sizes: Sizes,
-    /// The factor by which the times of a plan are stretched to suit the client.
+    /// The factor by which the times of a plan are multiplied, so that the client can set its ttl.
     scale: Scale,
     /// The features that the client says it has, such as fencing tokens.
     claims: Vec<adapter::Ability>,
@@ -104,8 +104,8 @@ impl Subject {
         if let Err(error) = &verdict {
             show_error(&plan.scenario, error);
         }
-        // Assume that proptest is shrinking from now on. It does not announce that, but it begins
-        // right after the first failure.
+        // After a violation, treat all further calls as shrinking. Proptest does not tell a test
+        // when it shrinks, but it begins right after the first failure.
         if matches!(verdict, Err(RunError::Violated(_))) {
             self.is_shrinking.store(true, Ordering::Relaxed);
         }
@@ -127,8 +127,8 @@ impl Subject {
         match verdict {
             Ok(run) => Ok(run.into_run()),
             Err(error @ RunError::Violated(_)) => Err(TestCaseError::fail(error.to_string())),
-            // This run has proved nothing. `reject` makes proptest skip the plan, whereas `fail`
-            // would make it report this plan instead of the plan that has really failed.
+            // This run was inconclusive, so `reject` the plan, which makes proptest skip it. With
+            // `fail`, proptest would report this plan instead of the one that has really failed.
             Err(error) => Err(TestCaseError::reject(error.to_string())),
         }
     }
@@ -217,8 +217,9 @@ impl Subject {
         }
     }
 
-    /// Runs a plan as the `live` command does. If its faults still miss the client, starts over at
-    /// the original scale, for at most `MAX_TRIES` tries in total.
+    /// Runs a plan as the `live` command does, including its retries. If the faults have still had
+    /// no effect on the client, starts over with `self.scale`, for at most `MAX_TRIES` tries in
+    /// total.
     fn run_until_faults_hit(&self, plan: &Plan) -> Result<Judged, RunError> {
         let job = Job { setup: Arc::clone(&self.setup), plan: plan.clone() };
 
@@ -241,7 +242,8 @@ impl Subject {
         let name = format!("{}-{scenario}-{seed:#x}-{verdict}", self.setup.prefix);
         let folder = target_folder().join("redlatch-harness").join(name);
 
-        // The report includes the plan. The replay command uses the backend's default servers.
+        // Build the command that replays this run. It reads `plan.json`, which `report::write`
+        // creates below, and uses the backend's default servers.
         let mut replay = CommandLine::replay(Source::File(&folder.join("plan.json")), run.scale);
         replay.option("--backend", self.setup.backend.name());
         replay.user_command(&self.setup.adapter.argv);
@@ -251,8 +253,9 @@ impl Subject {
             Err(error) => format!("no timeline: cannot write {}: {error}", folder.display()),
         };
 
-        // Label these times as planned, because the times in a finding differ: those count from the
-        // start of the run, and may have been stretched.
+        // Label the faults' times as "planned", because they differ from the times in a finding. A
+        // finding counts from the start of the run, and the run may have scaled the plan's times
+        // up.
         let planned = faults.iter().map(|fault| format!("planned: {}", fault.with_times()));
         planned.chain([timeline]).map(|line| format!("  {line}\n")).collect()
     }

@@ -20,7 +20,7 @@ use super::judge::{Findings, Judge};
 use super::protocol::{GO, Init, Line, Report, STOP};
 use super::{Counts, StressBug, heap, witness};
 
-/// How long an operation may take, beyond the ttl, before it counts as hung.
+/// How long an operation may take, beyond the ttl, before it is reported as hung.
 ///
 /// This allows for 200 clients on a busy machine, and for pauses of several seconds.
 const HANG_TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,11 +31,11 @@ const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval for polling the number of live tasks.
 const COUNT_TASKS_EVERY: Duration = Duration::from_millis(5);
 
-/// How many ttls `check_locks_are_free` waits for a lock. Old keys have to expire, and a node that
-/// has just lost its data does not vote for a ttl.
+/// How long `check_locks_are_free` waits for a lock, in ttls. It needs several, because old keys
+/// have to expire, and a node that has just lost its data does not vote for one ttl.
 const FINAL_WAIT_TTLS: u32 = 3;
-/// The client number for `check_locks_are_free`. It is odd, so that the client uses the real keys
-/// even with `StressBug::Exclusion`.
+/// The client number that `check_locks_are_free` uses. It is odd, because `StressBug::Exclusion`
+/// gives even clients a different key prefix, and the check needs the real keys.
 const FINAL_CLIENT: usize = 1;
 
 /// Runs the clients as instructed on standard input, until it is closed.
@@ -120,7 +120,8 @@ async fn work_until_stopped(
             shared.judge.add_finding("panic", error.to_string());
         }
     }
-    // Wait until the task is gone, so that neither it nor its connections count as leaked.
+    // Abort the watcher and wait until it is gone, so that the leak checks find neither its task
+    // nor its connections.
     node_watcher.abort();
     drop(node_watcher.await);
     Ok(())
@@ -189,12 +190,13 @@ impl Shared {
         let urls = &self.init.proxy_sets[client % self.init.proxy_sets.len()];
         let mut builder = urls.iter().fold(Redlatch::builder(), |builder, url| builder.node(url));
         if self.is_planted(StressBug::Exclusion) && client.is_multiple_of(2) {
-            // With different keys, the even clients do not exclude the odd ones.
+            // Give the even clients different keys, so that they can hold a lock at the same time
+            // as an odd client.
             builder = builder.key_prefix("apart:");
         }
 
-        // Faults wipe nodes. The restart guard keeps such a node from voting until its old locks
-        // expire.
+        // Enable the restart guard, because some faults erase a node's data. The guard keeps such a
+        // node from voting until the locks that it has lost have expired.
         match builder.restart_guard(self.ttl()).build() {
             Ok(redlatch) => Some(redlatch),
             Err(error) => {

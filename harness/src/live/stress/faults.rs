@@ -24,11 +24,12 @@ use crate::plan::{Direction, FaultKind, Keep, Target};
 const MAX_FAULTS: usize = 3;
 /// The time between two sets of faults.
 const CALM_MS: Range<u64> = 100..800;
-/// The faults of a set begin within this time.
+/// The maximum delay from the start of a set of faults until each of its faults begins.
 const MAX_DELAY_MS: u32 = 200;
 const LENGTH_MS: Range<u32> = 100..1_800;
 const SLOW_BY_US: Range<u32> = 5_000..200_000;
-/// The share of sets that also pause the clients, and the longest pause.
+/// The share of fault sets during which the clients' process is also paused. The next constant is
+/// the longest such pause, in ttls.
 const PAUSE_PERCENT: u8 = 12;
 const MAX_PAUSE_TTLS: f64 = 1.5;
 
@@ -83,8 +84,9 @@ impl<'a> Faults<'a> {
 
     /// Injects these faults together, and waits until all have ended.
     async fn inject_set(&self, faults: &[Fault]) -> Result<(), RunError> {
-        // To the `Network`, each set of proxies is one client. The real clients are in another
-        // process, where these faults cannot pause or kill them.
+        // Pass `PROXY_SETS` as the number of clients, because the `Network` treats each set of
+        // proxies as one client. The real clients are in another process, where these faults cannot
+        // pause or kill them.
         let context = FaultContext::without_clients(
             faults.to_vec(),
             self.nodes,

@@ -33,7 +33,8 @@ pub(super) struct Findings {
 
 /// The judge's state for one resource.
 struct Entry {
-    /// The record of which clients want or hold the lock. Its methods send nothing to Redis.
+    /// A model of the lock, which records the clients that want or hold it. Its methods send
+    /// nothing to Redis.
     model: Lock,
     /// The data that the lock protects: a counter that rejects stale fencing tokens.
     protected: Resource,
@@ -76,9 +77,10 @@ impl Judge {
 
     /// Records that `client` has got the lock, and checks that grant.
     ///
-    /// The client counts as a holder until its lease ends or `end_hold` is called.
+    /// The judge regards the client as a holder until its lease ends or `end_hold` is called.
     pub(super) fn begin_hold(&self, resource: usize, client: usize, guard: &Guard) {
-        // A view follows the guard, so the judge sees later extensions and losses.
+        // Give the model a view of the guard. The view always reports the guard's current validity,
+        // so the judge sees later extensions and losses.
         let view = guard.view();
         let remaining_validity = Box::new(move |_now| view.remaining());
         let violations =

@@ -3,35 +3,36 @@
 //! The stress test samples the memory of its clients' process several times a second. This module
 //! reduces those samples to a rate of growth, and compares that with a tolerance.
 //!
-//! A run of 5 minutes has a warm-up of 2 minutes, and then six *stretches* of 30 s. If their lowest
-//! heap sizes are 50, 50, 50, 60, 60 and 60 MB, the median growth is 0: a buffer has grown once.
-//! With 50, 52, 54, 56, 58 and 60 MB, it is 2 MB per stretch, which suggests a leak.
+//! The time after a warm-up is divided into six equal intervals, called *stretches*. In a run of 5
+//! minutes, the warm-up takes 2 minutes, and each interval 30 s. If the lowest heap sizes in the
+//! intervals are 50, 50, 50, 60, 60 and 60 MB, the median growth is 0: a buffer has grown once.
+//! With 50, 52, 54, 56, 58 and 60 MB, it is 2 MB per interval, which suggests a leak.
 
 use std::fmt;
 use std::time::Duration;
 
 /// The share of a run that is ignored as warm-up, while connections and buffers are created.
 const WARM_UP_PERCENT: u32 = 40;
-/// The number of equal intervals (stretches) into which the time after the warm-up is divided.
+/// The number of equal intervals into which the time after the warm-up is divided.
 const STRETCHES: u32 = 6;
 
 /// The memory use of the clients' process.
 ///
-/// After the warm-up, the run is divided into stretches, and the lowest sample of each counts. A
-/// leak grows in every stretch, whereas a buffer that filled while a node was unresponsive grows
-/// only once.
+/// The time after the warm-up is divided into six equal intervals, and only the lowest sample of
+/// each interval is used. A leak grows in every interval, whereas a buffer that filled while a node
+/// was unresponsive grows only once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// Resident bytes in the first stretch and in the last.
+    /// The lowest resident memory in the first interval and in the last, in bytes.
     pub resident: (u64, u64),
-    /// Allocated bytes in the first stretch and in the last.
+    /// The lowest allocated heap in the first interval and in the last, in bytes.
     pub heap: (u64, u64),
-    /// The heap's growth per stretch, in bytes.
+    /// The heap's growth from one interval to the next, in bytes.
     ///
     /// This is the lesser of the median and the mean, so that neither a single step nor
     /// fluctuations count as a leak.
     pub growth: u64,
-    /// How many acquires there are in a stretch.
+    /// The average number of acquires in one interval.
     pub acquires: u64,
     /// How many clients there are.
     pub clients: u16,
@@ -44,7 +45,8 @@ impl Memory {
     ///
     /// Clients open connections on demand, so the heap grows for a minute or two without a leak.
     pub const LONG: Duration = Duration::from_secs(5 * 60);
-    /// The growth per stretch that counts as noise, because the number of pending locks varies.
+    /// The heap growth per interval that is tolerated as noise, in bytes. The heap fluctuates
+    /// because the number of pending locks varies.
     pub const NOISE: u64 = 192 << 10;
     /// The tolerated heap growth per acquire, in bytes: an eighth of one lock's state.
     pub const FOR_ACQUIRE: u64 = 64;
@@ -60,7 +62,7 @@ impl Memory {
             return Self::default();
         };
 
-        // Growth is measured from one stretch to the next, so six stretches give five steps.
+        // Growth is measured from one interval to the next, so six intervals give five steps.
         let steps = u64::from(STRETCHES - 1);
         let mean_growth = last.heap.saturating_sub(first.heap) / steps;
 
@@ -74,7 +76,7 @@ impl Memory {
         }
     }
 
-    /// Returns the tolerated heap growth per stretch, in bytes.
+    /// Returns the tolerated heap growth from one interval to the next, in bytes.
     #[must_use]
     pub const fn tolerance(&self) -> u64 {
         Self::NOISE + Self::FOR_ACQUIRE * self.acquires + Self::FOR_CLIENT * self.clients as u64
@@ -85,7 +87,8 @@ impl Memory {
     #[must_use]
     pub const fn is_flat(&self) -> bool {
         let (first_resident, last_resident) = self.resident;
-        // This limit is loose, because the allocator keeps freed memory.
+        // Let resident memory grow by half. The limit is loose because the allocator keeps freed
+        // memory, which stays resident.
         let max_resident = first_resident + first_resident / 2;
 
         let is_resident_flat = last_resident <= max_resident;
@@ -115,7 +118,8 @@ impl fmt::Display for Memory {
     }
 }
 
-/// Skips the warm-up, and returns the lowest values of each stretch that has samples.
+/// Divides the time after the warm-up into `STRETCHES` equal intervals, and returns the lowest
+/// values in each. Intervals without samples are left out.
 fn lowest_per_stretch(samples: &[Sample], run_length: Duration) -> Vec<Sample> {
     let warm_up = run_length * WARM_UP_PERCENT / 100;
     let stretch_length = (run_length - warm_up) / STRETCHES;
@@ -128,7 +132,8 @@ fn lowest_per_stretch(samples: &[Sample], run_length: Duration) -> Vec<Sample> {
     stretches
 }
 
-/// Returns the median growth of the heap from one stretch to the next, in bytes.
+/// Returns the median growth of the heap between consecutive intervals of the run, in bytes.
+/// `stretches` has one sample for each interval, from `lowest_per_stretch`.
 fn median_growth(stretches: &[Sample]) -> u64 {
     let mut growths: Vec<u64> =
         stretches.windows(2).map(|pair| pair[1].heap.saturating_sub(pair[0].heap)).collect();
@@ -143,8 +148,8 @@ pub(super) struct Sample {
     pub(super) at: Duration,
     pub(super) resident: u64,
     pub(super) heap: u64,
-    /// The number of acquires so far. It only grows, so its minimum in a stretch is its first
-    /// value.
+    /// The number of acquires so far. It only grows, so `Sample::lowest` yields its first value in
+    /// an interval.
     pub(super) acquires: u64,
 }
 

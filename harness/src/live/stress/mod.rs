@@ -197,7 +197,8 @@ pub fn stress_on(
     let resources: Vec<String> =
         (0..stress.resources).map(|index| format!("stress-{:x}-{index}", stress.seed)).collect();
     let mut clients = ClientProcess::start(stress, &nodes, &network, &resources)?;
-    // The process is still idle. It has to return to these numbers of threads and open files.
+    // Count the threads and open files while the process is still idle. After the test, it has to
+    // be back at these numbers.
     let baseline = Baseline::measure(&clients)?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -247,8 +248,8 @@ impl<F: FnMut(&Counts)> FaultPhase<'_, F> {
         clients.start_workers()?;
 
         let faults = Faults::new(self.stress.seed, self.nodes, &self.network, self.resources);
-        // This loop needs `clients` for sampling, so the faults cannot borrow it. They send their
-        // pauses through this channel instead.
+        // The loop below borrows `clients` for sampling, so `faults` cannot pause the clients
+        // itself. It sends the length of each pause through this channel, and the loop pauses them.
         let (pause_sender, mut pauses) = mpsc::unbounded_channel();
         let mut injecting = std::pin::pin!(faults.inject_until(end, pause_sender));
         let injected = loop {

@@ -144,7 +144,8 @@ fn command(stress: &Stress) -> Result<Command, RunError> {
 
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
-    // Use one arena, so that memory use does not depend on how threads are spread over arenas.
+    // Limit malloc to one arena, so that memory use does not depend on how threads are spread over
+    // arenas.
     command.env("MALLOC_ARENA_MAX", "1");
     Ok(command)
 }

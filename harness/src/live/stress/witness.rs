@@ -6,13 +6,14 @@
 //! A node *protects* the holder if its lock key contains the holder's token, or if it grants no
 //! locks at all. A check has three steps:
 //!
-//! 1. Poll all nodes twice. They reply at different times, but a removed token returns only by a
-//!    repair, which lasts far longer than the two polls. So all nodes that lack the token in both
-//!    replies lacked it at the same moment, between the polls.
-//! 2. Find the holder's token. The test knows only its fence. A key on a node with that fence is
-//!    the holder's, since another acquire would have raised the fence. But the late repair of an
-//!    earlier holder raises no fence, so if there are several such tokens, the token that the most
-//!    nodes protect counts.
+//! 1. Poll all nodes twice. One poll is not enough, because the nodes reply at different times. A
+//!    token that a node has lost returns only if the holder writes it again (a *repair*), and that
+//!    takes far longer than the two polls. So all nodes that lack the token in both replies lacked
+//!    it at the same moment, between the polls.
+//! 2. Find the holder's token, because the test knows only the holder's fence. If a node stores
+//!    that fence, its lock key is the holder's, since another acquire would have raised the fence.
+//!    The exception is an earlier holder's delayed repair, which writes a token without raising the
+//!    fence. So if several tokens have that fence, take the one that the most nodes protect.
 //! 3. Count the nodes that certainly do not protect the holder. The others must be a majority.
 
 use std::time::Duration;
@@ -25,18 +26,20 @@ use tokio::time::{sleep, timeout};
 use super::judge::Judge;
 use crate::judge::judge_backing;
 
-/// The timeout for a node's reply. A node that times out does not count against the holder.
+/// The timeout for a node's reply. A node that times out is not counted as lacking the holder's
+/// lock.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay before each resource is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A script that returns the lock's token (empty if it is free), its fence, and whether the node
-/// withholds all locks.
+/// A script that reads the state of one lock on a node. It returns the token (empty if the lock is
+/// free), the fence, and whether the restart guard keeps the node from granting any lock.
 ///
 /// `KEYS[1]` is the lock key, and `KEYS[2]` the fence key.
 ///
-/// `KEYS[3]` is the restart guard's marker. A client that finds it missing or outdated sets
-/// `KEYS[4]`, the quarantine key, which outlasts the lost locks.
+/// `KEYS[3]` is the restart guard's marker, which stores the server's `run_id`. A client that finds
+/// the marker missing or outdated sets `KEYS[4]`, the quarantine key. That key lasts until the
+/// locks that the node may have lost have expired.
 const READ_STATE: &str = "
     local marker = redis.call('GET', KEYS[3])
     local is_known = marker and string.find(redis.call('INFO', 'server'), 'run_id:' .. marker, 1, true)
@@ -67,13 +70,18 @@ impl NodeState {
         match self {
             Self::Unavailable => false,
             Self::Free => true,
-            // If the holder's token is unknown, this token may be the holder's.
+            // A different token shows that the node lacks the holder's lock. But if the holder's
+            // token is unknown, the stored token may be the holder's, so nothing is certain.
             Self::Locked { token, .. } => holder_token.is_some_and(|expected| token != expected),
         }
     }
 }
 
-/// Counts the nodes that certainly lack the lock with this fence in both polls.
+/// Counts the nodes on which both polls show that the holder is unprotected. `fence` is the
+/// holder's fencing token.
+///
+/// Several tokens may be stored along with that fence. The one that gives the lowest count is
+/// assumed to be the holder's.
 fn count_unprotected(fence: u64, first_poll: &[NodeState], second_poll: &[NodeState]) -> usize {
     let count = |token| {
         let replies = first_poll.iter().zip(second_poll);
@@ -104,7 +112,7 @@ pub(super) async fn watch(
         let first_poll = poll_all(&mut observers, key).await;
         let second_poll = poll_all(&mut observers, key).await;
 
-        // The replies count only if the client has held the lock throughout both polls.
+        // Judge the replies only if the same client has held the lock throughout both polls.
         if judge.holder(resource) == Some(holder) {
             on_check();
             let unprotected = count_unprotected(fence, &first_poll, &second_poll);
@@ -187,15 +195,18 @@ mod tests {
             twice(&[token("a", 7), token("a", 7), nothing(), nothing(), NodeState::Unavailable]),
             2
         );
-        // A node with the token counts, regardless of its fence.
+        // A node that stores the holder's token protects the holder, regardless of its fence.
         assert_eq!(twice(&[token("a", 7), token("a", 9), token("a", 3)]), 0);
         assert_eq!(twice(&[token("a", 7), token("b", 8), token("b", 8)]), 2);
         assert_eq!(twice(&[nothing(), nothing(), nothing()]), 3);
-        // The late repair of an earlier holder has taken a node on which the key had expired.
+        // The key has expired on one node, and an earlier holder's delayed repair has then written
+        // the old token there.
         assert_eq!(twice(&[token("old", 7), token("a", 7), token("a", 7)]), 1);
-        // No node stores the holder's fence, so only the node without a key counts.
+        // No node stores the holder's fence, so the holder's token is unknown. Only the node
+        // without a key is certainly unprotected.
         assert_eq!(twice(&[token("b", 8), token("b", 8), nothing()]), 1);
-        // A token that appears between two polls may have been in flight.
+        // A node that has the token in one of the two polls is not counted. If the token appears
+        // only in the second poll, it may have been in flight during the first.
         assert_eq!(
             count_unprotected(7, &[nothing(), token("a", 7)], &[token("a", 7), nothing()]),
             0

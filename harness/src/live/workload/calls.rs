@@ -13,8 +13,8 @@ use crate::live::judge::HANG_TOLERANCE;
 use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
 use crate::live::record::{history_index, nanos};
 
-/// The multiplier of `HANG_TOLERANCE` for the first acquire, in which a library may have to
-/// connect.
+/// The first acquire gets this many times `HANG_TOLERANCE` before it is reported as hung, because
+/// the library may have to connect first.
 const FIRST_CALL_FACTOR: u32 = 4;
 
 impl Worker {
@@ -64,7 +64,8 @@ impl Worker {
 
         let (at, validity) = self.finish_call(Operation::Extension, reply)?;
         let Some(validity) = validity else {
-            // `AtRisk` is the event for a failed extension. The old lease is still valid.
+            // Record the failed extension, whose event is `AtRisk`. Leave `lease` unchanged,
+            // because its old validity still applies.
             self.note(at, What::AtRisk);
             return Ok(false);
         };
@@ -99,8 +100,8 @@ impl Worker {
     pub(super) fn note_loss(&self, reported_at: Instant, lease: &mut Lease) {
         lease.is_lost = true;
 
-        // Never date the loss before the grant, although another thread of the client may have
-        // reported it first.
+        // Record the loss no earlier than the grant. Another thread of the client may write the
+        // `lost` event before the reply to the acquire is written.
         let at = self.to_run_time(reported_at).max(lease.granted_at);
         self.note(at, What::Lost { token: self.token() });
     }
@@ -136,15 +137,16 @@ impl Worker {
         }
         self.output.fatal_error = Some(error.to_string());
 
-        // An invalid line may be a fatal error that the runtime printed to stdout. Leave the
-        // process alone, so that `into_output` can check whether it has exited.
+        // Kill the client, unless it has written an invalid line. That line may be a fatal error
+        // that its runtime printed to stdout, and `into_output` finds out by checking whether the
+        // process has exited by itself.
         if !matches!(error, AdapterError::Nonsense { .. }) {
             self.adapter.kill();
         }
         Stopped
     }
 
-    /// Returns the extra time that a call gets before it counts as hung.
+    /// Returns the extra time that a call gets before it is reported as hung.
     fn hang_tolerance(&self) -> Duration {
         self.shared.scale.of(HANG_TOLERANCE)
     }
@@ -161,8 +163,8 @@ impl Worker {
         }
     }
 
-    /// Returns the token of the last acquire, as histories name it. The worker cannot see the
-    /// retries inside a client, so each acquire counts as one attempt.
+    /// Returns the name by which the history refers to the token of the last acquire. `attempt` is
+    /// always 1, because the worker cannot see the retries inside a client.
     fn token(&self) -> TokenName {
         TokenName { client: history_index(self.client), acquire: self.acquire_count, attempt: 1 }
     }

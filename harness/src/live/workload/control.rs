@@ -55,14 +55,16 @@ impl LongHolds {
 
     /// Returns the minimum length of a long hold, or `None` for a grant outside the window.
     ///
-    /// The hold lasts at least until the window ends. Some libraries retry the release of an
-    /// expired lock, and while the links are still slow, that would look like a hang.
+    /// The hold lasts at least until the window ends, so that the release comes after the faults.
+    /// Some libraries retry the release of an expired lock, and over links that are still slow,
+    /// those retries would look like a hang.
     pub(super) fn min_length(&self, granted_at: Duration) -> Option<Duration> {
         let window = self.window.get()?;
         if window.contains(&granted_at) { Some(window.end - granted_at) } else { None }
     }
 
-    /// Returns `true` on every second call, so that extended leases are tested too.
+    /// Returns whether the next long hold extends its lock. The result alternates, so that both
+    /// original and extended leases are tested.
     pub(super) fn next_hold_extends(&self) -> bool {
         self.extends_next.fetch_not(Ordering::Relaxed)
     }

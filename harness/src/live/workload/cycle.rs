@@ -18,15 +18,17 @@ pub(super) const FIRST_RESOURCE: usize = 0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cycle {
-    /// Client 0 takes the first resource, and the outage begins once it has the lock.
+    /// Client 0 locks the first resource, and the outage of the nodes begins once it has the lock.
     BeforeOutage,
-    /// Client 0 takes the first resource, as it always does if the plan targets it.
+    /// Client 0 locks the first resource instead of a random one. It does so in every cycle if
+    /// `plan_targets_client_0` returns `true`.
     Targeted,
     /// The client has drawn this resource.
     Random(usize),
 }
 
-/// Which faults were waiting for a grant. For most grants, none were.
+/// The faults that are waiting for this cycle's lock to be granted. In most cycles, both fields are
+/// `false`.
 #[derive(Clone, Copy)]
 pub(super) struct Awaited {
     pub(super) by_cued_faults: bool,
@@ -38,21 +40,24 @@ impl Worker {
         let cues = Arc::clone(&self.shared.cues);
         let cycle = self.choose_cycle();
         match cycle {
-            // Keep the rivals away for the whole cycle. If a rival locked some nodes, even a faulty
-            // extension would fail, and so look correct. A rival's retries would also hide when the
-            // keys expire, since the harness trusts its polls of a key only between commands.
+            // Keep the other clients (the *rivals*) away from the first resource for the whole
+            // cycle, for two reasons. If a rival locked some nodes, even a faulty extension would
+            // fail, and so look correct. And a rival's retries would hide when the keys expire,
+            // because the harness trusts its polls of a key only between commands on that key.
             Cycle::BeforeOutage => {
                 cues.rivals.exclude_during(self.work(cycle)).await?;
                 if self.shared.outage_start.is_waiting() {
                     return Ok(());
                 }
 
-                // Lock the first resource once more, instead of drawing one. The rivals may be
-                // stuck on the other resource. Joining them would split the votes at the end of the
-                // outage, and hide a grant that comes too late.
+                // The outage has begun. Lock the first resource once more, instead of drawing one,
+                // because the other clients may be stuck waiting for the other resource. Competing
+                // with them would split the nodes' votes when the outage ends. That would hide the
+                // bug of a client that grants a lock too late.
                 self.work(Cycle::Targeted).await
             }
-            // Register as a rival, so that client 0 can wait until this client has left.
+            // Register as a user of the first resource, so that client 0 can wait until this cycle
+            // has ended when it needs the resource to itself.
             Cycle::Random(FIRST_RESOURCE) => cues.rivals.join_during(self.work(cycle)).await,
             Cycle::Targeted | Cycle::Random(_) => self.work(cycle).await,
         }
@@ -99,7 +104,8 @@ impl Worker {
         };
         let Some(lease) = granted else { return Ok(()) };
 
-        // The warm-up lasts until each client has had a lock.
+        // Count this client's first grant, because the run's warm-up lasts until each client has
+        // had a lock.
         if !self.has_had_lock {
             self.has_had_lock = true;
             self.shared.lifecycle.count_first_grant();
@@ -122,22 +128,24 @@ impl Worker {
         granted
     }
 
-    /// Frees the first resource when client 0 stops, or the others would keep avoiding it.
+    /// Ends client 0's reservation of the first resource when its worker stops. The other clients
+    /// would otherwise keep avoiding that resource.
     pub(super) fn cancel_reservation(&self) {
         if self.client == 0 && self.plan_targets_client_0() {
             self.shared.cues.end_reservation();
         }
     }
 
-    /// Returns `true` if the first resource is reserved right now.
+    /// Returns `true` if the first resource is currently reserved for client 0, so that the faults
+    /// that wait for its acquire can hit it.
     fn is_reserved_for_cued_faults(&self) -> bool {
-        // Check the plan too: `Cues` reserves the first resource in every run, even if no client
-        // will use it and end the reservation.
+        // Ignore the reservation unless the plan targets client 0. `Cues` reserves the first
+        // resource in every run, but in other runs no client would ever end the reservation.
         self.plan_targets_client_0() && self.shared.cues.is_reserved()
     }
 
-    /// Returns `true` if the plan gives client 0 a special behavior, so that cued faults can hit
-    /// it.
+    /// Returns `true` if the plan makes client 0 lock only the first resource (`First::Slow` or
+    /// `First::Careless`), so that faults can wait for its acquire and hit it.
     fn plan_targets_client_0(&self) -> bool {
         self.shared.plan.work.first != First::Alike
     }

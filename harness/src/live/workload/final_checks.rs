@@ -3,7 +3,7 @@
 //! The faults are over by then, and the other clients are idle. As always, a worker only records
 //! what its client does, and the judge evaluates the record later.
 //!
-//! Each call records its own failure, so the results of releases are dropped here.
+//! The results of releases are dropped here, because `Worker::release` records a failure itself.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::cycle::FIRST_RESOURCE;
 use super::{Stopped, Worker};
 use crate::live::record::Demand;
 
-/// The pause between two acquires of a lock that has to be granted.
+/// The delay before `demand_lock` retries a failed acquire.
 const DEMAND_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 impl Worker {
@@ -23,8 +23,8 @@ impl Worker {
         let ttl = self.ttl();
         // A pause that keeps the steps apart, even on a busy machine.
         let margin = ttl / 10;
-        // How long `next` holds on after the late release: long enough for the polls to see missing
-        // keys, but well within its lease.
+        // How long `next` keeps its lock after the late release. This is long enough for the
+        // harness's polls of the nodes to notice deleted keys, but well within the lease of `next`.
         let observation_time = ttl / 2;
 
         let Ok(Some(expired_lease)) = self.acquire(FIRST_RESOURCE, ttl).await else { return };

@@ -23,12 +23,13 @@ use crate::live::judge;
 use crate::live::plan::First;
 use crate::live::record::history_index;
 
-/// How long a client keeps an expired lock after the deadline for reporting its loss.
+/// Extra time for which a worker keeps an expired lock, beyond the `judge::LOSS_LATE` within which
+/// its client has to report the loss.
 const LOSS_REPORT_MARGIN: Duration = Duration::from_millis(60);
 /// The length of a `HoldKind::MostOfLease`, as a percentage of the lease.
 const MOST_OF_LEASE_PERCENT: u32 = 85;
-/// An early extension happens after the lease's length divided by this number, such as 25 ms into a
-/// 500 ms lease.
+/// Determines when `extension_for_validity_test` extends a lock: after the lease's length divided
+/// by this number, such as 25 ms into a 500 ms lease.
 const EARLY_EXTENSION_DIVISOR: u32 = 20;
 
 /// How a lock is held. The times count from its grant.
@@ -46,7 +47,8 @@ enum HoldKind {
     MostOfLease,
     /// Held until the lock has expired, or an extension has failed.
     UntilExpiry,
-    /// Held until the lock has expired, even if its extension fails because a fault cuts it off.
+    /// Held until the lock has expired, even if an extension has failed because a fault has cut the
+    /// client off from the nodes.
     Careless,
 }
 
@@ -75,8 +77,8 @@ impl Worker {
         let plan = self.plan_hold(&lease, awaited);
         let wakeup = self.wait_and_extend(&mut lease, &plan).await?;
 
-        // Emulate a careful program, which checks its lease before it writes. A pause counts as
-        // falling between the check and the write, so a paused client writes regardless.
+        // Emulate a careful program, which checks its lease before it writes. But a client that was
+        // paused writes regardless: this emulates a pause between the check and the write.
         let is_valid = !lease.is_lost && self.now() < lease.valid_until;
         if let Some(value) = value
             && (wakeup == Wakeup::Paused || is_valid)
@@ -107,8 +109,9 @@ impl Worker {
                 // The expiry has moved, so the end of the hold moves with it.
                 end = end.max(start + self.length_past_expiry(lease));
             } else if !is_extended && plan.kind == HoldKind::UntilExpiry {
-                // End the hold now. The client may keep retrying the extension, so its final expiry
-                // is unknown.
+                // The extension has failed, so end the hold now instead of waiting for the expiry.
+                // The client may keep retrying the extension, so the worker cannot know when the
+                // lock will expire.
                 end = extend_at;
             }
         }
@@ -156,7 +159,8 @@ impl Worker {
         let validity_test_left = self.shared.long_holds.min_length(lease.granted_at);
         let tests_validity = validity_test_left.is_some();
 
-        // A validity test is inconclusive unless some client sets this flag.
+        // Record whether this lock is to be held until it expires. A scenario that tests validity
+        // is inconclusive unless some client has done that.
         self.output.has_held_until_expiry |= tests_validity || random.kind == HoldKind::UntilExpiry;
 
         let kind = match cued_kind {
@@ -177,7 +181,7 @@ impl Worker {
         let extend_after = if tests_validity {
             self.extension_for_validity_test(lease)
         } else if tests_failing_extension || random.extends {
-            // Halfway through the hold or the lease, whichever is shorter.
+            // Extend halfway through the hold or the lease, whichever is shorter.
             Some(length.min(self.validity(lease)) / 2)
         } else {
             None
@@ -201,7 +205,8 @@ impl Worker {
         }
     }
 
-    /// Returns the hold that the run's plan prescribes for the first client, if any.
+    /// Returns how client 0 holds the lock for which faults have been waiting, according to the
+    /// run's plan. `None` if client 0 behaves like the other clients.
     fn kind_for_cued_faults(&self) -> Option<HoldKind> {
         match self.shared.plan.work.first {
             First::Alike => None,
@@ -212,8 +217,8 @@ impl Worker {
 
     /// Lets the waiting outage begin, and returns whether it begins with this hold.
     fn try_start_outage(&self, cued_kind: Option<HoldKind>) -> bool {
-        // Don't start the outage with a careless holder, which its own fault cuts off. The outage
-        // waits for another hold.
+        // Don't start the outage during a `Careless` hold, because another fault already cuts that
+        // holder off from the nodes. The outage keeps waiting for a later hold.
         if cued_kind == Some(HoldKind::Careless) {
             return false;
         }
@@ -222,7 +227,10 @@ impl Worker {
         self.shared.outage_start.announce_holder()
     }
 
-    /// Extends every second lock early, so that the faults cover all of the extended lease.
+    /// Returns when to extend a lock in a validity test, counted from its grant. Returns `None` for
+    /// every second lock, which is not extended.
+    ///
+    /// The extension comes early, so that the whole extended lease falls within the faults.
     fn extension_for_validity_test(&self, lease: &Lease) -> Option<Duration> {
         let extends = self.shared.long_holds.next_hold_extends();
         if extends { Some(self.validity(lease) / EARLY_EXTENSION_DIVISOR) } else { None }

@@ -42,12 +42,14 @@ impl Worker {
                         }
                     }
                     Some(Order::Kill(reply)) => return Err(self.kill_client(reply, holds_lock)),
-                    // Two pauses overlapped, and the first to end has resumed the client.
+                    // The client is already running, so just reply. This happens if two pauses
+                    // overlap: the first to end has resumed the client.
                     Some(Order::Resume(reply)) => drop(reply.send(())),
                     // The run has ended.
                     None => return Err(Stopped),
                 },
-                // If the client has closed its stdout, the next operation reports that.
+                // `lost` returns `None` if the client has closed its stdout. Ignore that here,
+                // because the next operation reports it.
                 Some(loss) = self.adapter.lost(), if holds_lock => {
                     // Ignore a late report about an earlier lock.
                     if let Some(held) = lease.as_mut().filter(|held| held.handle == loss.handle) {
@@ -78,7 +80,7 @@ impl Worker {
                     return Ok(());
                 }
                 Some(Order::Kill(reply)) => return Err(self.kill_client(reply, holds_lock)),
-                // Another fault pauses the client, which is paused already.
+                // A second fault wants to pause the client. It is already paused, so just reply.
                 Some(Order::Pause(reply)) => drop(reply.send(holds_lock)),
                 None => return Err(Stopped),
             }
@@ -87,7 +89,8 @@ impl Worker {
 
     /// Kills the client's process, and reports to the fault whether the client held a lock.
     fn kill_client(&mut self, reply: oneshot::Sender<bool>, holds_lock: bool) -> Stopped {
-        // Record the crash before the kill: from here on, the client relies on no lock.
+        // Record the crash before killing the process. The event tells the judge that the client no
+        // longer relies on any lock.
         self.is_killed = true;
         self.note(self.now(), What::Crashed);
         self.adapter.kill();

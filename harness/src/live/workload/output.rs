@@ -14,7 +14,7 @@ pub(in crate::live) struct Output {
     pub(in crate::live) stderr: Vec<(Duration, String)>,
     /// The error after which the worker abandoned the client. `None` while the client works.
     pub(in crate::live) fatal_error: Option<String>,
-    /// When the client crashed, if it did. A kill by the harness does not count.
+    /// When the client crashed. `None` if it has not crashed, or if the harness has killed it.
     pub(in crate::live) crashed_at: Option<Duration>,
     /// Whether the client has held a lock until it expired.
     pub(in crate::live) has_held_until_expiry: bool,

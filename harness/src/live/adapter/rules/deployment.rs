@@ -25,8 +25,8 @@ use crate::live::finding::{Excuse, Harm};
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::proxy::{Fault, Link, Match, Then};
 
-/// The client's timeout for one node. It is long enough for a busy machine, but shorter than the
-/// harness's timeout for a call.
+/// The client's timeout for one node. It is long enough for a busy machine, but shorter than
+/// `PATIENCE`, for which the harness waits for the client's reply.
 const NODE_TIMEOUT: Duration = PATIENCE.checked_div(2).expect("the divisor is not zero");
 const TTL: Duration = Duration::from_secs(30);
 
@@ -73,7 +73,7 @@ pub(crate) async fn idle_connection_dropped(adapter: &AdapterCommand) -> RuleRes
     let urls: Vec<_> = links.iter().map(Link::url).collect();
     let mut client = start(adapter, "c0", &urls, IDLE_NODE_TIMEOUT).await?;
 
-    // A lock on another resource makes the client open its connections.
+    // Lock an unrelated resource first, so that the client opens its connections.
     if let Err(failure) = client.try_acquire("first", LONG_TTL, Duration::ZERO).await?.outcome {
         return Err(RuleError::Skipped(format!("c0 got no lock on healthy nodes: {failure}")));
     }
@@ -154,14 +154,15 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
         )));
     }
 
-    // The servers reject c1, because c0 has the lock. But c1 gets the responses that were sent to
-    // c0.
+    // Let c1 try to acquire. The servers reject it, because c0 has the lock, but the proxies give
+    // c1 the successful responses that they have recorded for c0.
     let mut second = start(adapter, "c1", &proxy_urls, NODE_TIMEOUT).await?;
     is_replaying.store(true, Ordering::Relaxed);
     let outcome = second.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome;
     if outcome.is_err() {
-        // Any error passes, even `unavailable`, which is correct for a client that discards the
-        // replayed responses. But c1 must have reached a proxy, or nothing was tested.
+        // Accept any error, even `unavailable`: a client that discards the replayed responses is
+        // right to report that. But skip the test if c1 has not reached a proxy, because then no
+        // response was replayed.
         if !has_replayed.load(Ordering::Relaxed) {
             return Err(RuleError::Skipped("c1 failed before it reached a proxy".to_owned()));
         }
@@ -221,8 +222,8 @@ impl Proxy {
         stream.write_all(format!("{head}\r\n\r\n{response}").as_bytes()).await
     }
 
-    /// Runs the command in the body of a request, or else in its path. Returns the response that
-    /// Webdis would send.
+    /// Runs the Redis command in the request's body, or in its path if the body is empty. Returns
+    /// the response that Webdis would send.
     fn execute(&self, request: &Request) -> String {
         let Request { target, body } = request;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -238,7 +239,8 @@ impl Proxy {
         let command_name = args[0];
         let response = json!({ command_name: reply });
 
-        // With JSONP, the response echoes a name from the request, which a client can check.
+        // Support JSONP: if the request names a callback, wrap the response in that name. A client
+        // can use the name to check that a response belongs to its request.
         let mut parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
         match parameters.find(|(name, _)| matches!(*name, "callback" | "jsonp")) {
             Some((_, callback)) => format!("{callback}({response});\n"),

@@ -17,20 +17,22 @@ use crate::live::node::{Backend, Node, Processes, ask};
 use crate::live::proxy::Link;
 use crate::plan::Direction;
 
-/// The base ttl of renewed locks. Some libraries do not renew a lock whose ttl is below a second.
+/// The ttl of renewed locks, before any scaling. Some libraries do not renew a lock whose ttl is
+/// below a second.
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 
 /// A script that makes a release fail.
 ///
-/// It renames the lock's key (`KEYS[1]`) to `KEYS[2]`, and puts a list in its place, so that
-/// reading the token is an error. Breaking the connection would not work, because many Redis
-/// clients resend the command.
+/// It renames the lock's key (`KEYS[1]`) to `KEYS[2]`, and puts a list in its place. The release
+/// then gets an error when it reads the token from that key. Breaking the connection would not make
+/// the release fail, because many Redis clients resend the command.
 const HIDE_KEY: &str = "if redis.call('EXISTS', KEYS[1]) == 1 then
     redis.call('RENAME', KEYS[1], KEYS[2])
     redis.call('RPUSH', KEYS[1], 'hidden')
     redis.call('PEXPIRE', KEYS[1], redis.call('PTTL', KEYS[2]))
 end";
-/// Undoes `HIDE_KEY`, unless the list was deleted. The key keeps its original expiry.
+/// A script that undoes `HIDE_KEY`: it renames the hidden key back, with its original expiry. It
+/// does nothing if the list in the key's place has been deleted.
 const RESTORE_KEY: &str = "if redis.call('EXISTS', KEYS[1], KEYS[2]) == 2 then
     redis.call('RENAME', KEYS[2], KEYS[1])
 end";
@@ -107,14 +109,14 @@ impl Renewal<'_> {
         let (mut holder, _links, handle) = self.start_holder().await?;
         let key = holder.hello.key_of(&self.resource);
 
-        // Skip the test unless the keys expire within a ttl. The last step assumes that any key
-        // which lives longer has been renewed.
+        // Skip the test unless a key is due to expire within one ttl. The last step takes any key
+        // that still exists after a ttl as proof that the client has renewed it.
         if !self.has_expiring_key(&key)? {
             return Err(RuleError::Skipped("the keys of c0 do not have their ttl".to_owned()));
         }
 
-        // Limit how long the keys stay hidden, so that they are back before the first renewal is
-        // due, even if the release keeps retrying.
+        // Restore the keys after at most a sixth of the ttl, even if the release is still retrying.
+        // They have to be back before the client's first renewal is due.
         let max_hidden_time = self.ttl / 6;
         self.run_on_nodes(HIDE_KEY, &key)?;
         let mut releasing = pin!(holder.adapter.release(&handle, self.ttl + PATIENCE));
@@ -149,7 +151,8 @@ impl Renewal<'_> {
         let links = nodes.iter().map(|node| Link::alone(&node.url(), node.addr()));
         let links = links.collect::<Result<Vec<_>, _>>()?;
 
-        // Make a renewal time out long before the lock expires: after 400 ms with the base ttl.
+        // Choose a node timeout that makes a renewal fail long before the lock expires. With a ttl
+        // of 3 s, it is 400 ms.
         let node_timeout = ttl * 2 / 15;
         let options =
             Options { max_ttl: ttl, node_timeout: Some(node_timeout), ..Options::default() };
@@ -169,13 +172,14 @@ impl Renewal<'_> {
         Ok((holder, links, grant.handle))
     }
 
-    /// Returns how long a holder may take to notice a loss: its lease, and a margin.
+    /// Returns how long a holder may take to notice a loss: one ttl, plus a margin for a busy
+    /// machine.
     fn max_reaction_time(&self) -> Duration {
         let busy_machine_margin = self.ttl / 3;
         self.ttl + busy_machine_margin
     }
 
-    /// Returns `true` if any node has the key. A node that does not reply counts as having it.
+    /// Returns `true` if any node has the key. A node that does not reply is assumed to have it.
     fn has_key(&self, key: &str) -> bool {
         self.nodes.iter().any(|node| node.query(&["EXISTS", key]).unwrap_or(true))
     }
@@ -207,7 +211,8 @@ impl Loss {
     /// Returns on how many nodes the holder loses its key or its link.
     const fn affected_nodes(self, node_count: usize) -> usize {
         match self {
-            // Leave just under a majority intact, so that the holder has to count its votes.
+            // Affect just enough nodes that the rest are not a majority. Some nodes still accept
+            // the renewal, so the holder notices the loss only if it counts their votes.
             Self::Silent | Self::Taken => node_count.div_ceil(2),
             Self::Gone => node_count,
         }

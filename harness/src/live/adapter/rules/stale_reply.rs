@@ -24,8 +24,8 @@ impl Trial<'_> {
     /// fails. Then the client requests the other client's lock, and the proxies deliver the old
     /// grants.
     pub(super) async fn test_stale_reply(&mut self) -> RuleResult {
-        // Put separate links in front of the servers, so that the fault does not affect the other
-        // rules that run concurrently on `servers`.
+        // Give this test its own proxies in front of the servers, so that the held replies do not
+        // affect the tests of other rules, which use `servers` concurrently.
         let links: Result<Vec<_>, _> = self.servers.iter().map(|url| link_to(url)).collect();
         let links = links?;
         let (mut holder, mut client) =
@@ -49,8 +49,8 @@ impl Trial<'_> {
         );
         let mut outcome = while_in_flight?;
         if outcome.is_err() {
-            // Try once more. The previous call may have timed out too, and then the stale reply
-            // goes to this call.
+            // Try once more. The previous call may have timed out before the stale reply arrived,
+            // and in that case this call receives it.
             outcome = try_once(&mut client, &taken).await?;
         }
         if outcome.is_ok() {
@@ -66,7 +66,8 @@ impl Trial<'_> {
         Ok(Outcome::Passed)
     }
 
-    /// Starts a client whose node timeout, if it has that setting, ends well within `max_hold`.
+    /// Starts a client that reaches the nodes through `links`. Its node timeout is set well below
+    /// `max_hold`, although a client may ignore that setting.
     async fn start_client_behind(&self, links: &[Link]) -> Result<Client, RuleError> {
         let urls: Vec<_> = links.iter().map(Link::url).collect();
         // Leave room for more than ten timeouts in a row: a client may query five nodes in
@@ -78,7 +79,9 @@ impl Trial<'_> {
         Ok(Client { reply_timeout: self.reply_timeout, ..client })
     }
 
-    /// Opens the client's connections and loads its scripts, so that its next reply is a grant.
+    /// Makes the client open its connections and load its scripts. The next reply from a node is
+    /// then the grant of a lock, and not part of that setup. `taken` is a resource that another
+    /// client holds.
     async fn warm_up(&self, client: &mut Client, taken: &str) -> Result<(), RuleError> {
         if try_once(client, taken).await?.is_ok() {
             let why = "the client gets another client's lock even without a late reply";
@@ -93,7 +96,8 @@ impl Trial<'_> {
     /// Requests a free lock while the proxies hold back the replies. Either outcome is fine,
     /// because a client that reconnects may still get the lock.
     async fn abandon_acquire(&self, client: &mut Client) -> Result<(), RuleError> {
-        // The ttl is short, because many clients derive their timeout from it.
+        // Use a short ttl so that the call times out soon: many clients derive their timeout from
+        // the ttl.
         let (free, ttl) = (fresh_resource(), self.short_ttl);
         match client.adapter.acquire(&free, ttl, Duration::ZERO, self.max_hold()).await {
             Ok(_) => Ok(()),
@@ -105,11 +109,14 @@ impl Trial<'_> {
         }
     }
 
-    /// Delivers the held replies once another command is in flight behind them. If they came any
-    /// earlier, a connection pool would notice the unread data, and discard the connection.
+    /// Waits until the client has sent another command on the same link, and then delivers the
+    /// replies that `hold` has held back.
+    ///
+    /// If the replies came any earlier, a connection pool would notice the unread data, and discard
+    /// the connection.
     async fn release_after_next_command(&self, hold: &Rule) {
-        // Wait for the next command only for a limited time. None comes if the client has
-        // reconnected, or if it waits for the pending reply first.
+        // Limit the wait, because the next command may never come: the client may have reconnected,
+        // or may be waiting for the held reply first.
         let _ = timeout(self.max_hold() / 4, hold.wait_struck(hold.struck() + 1)).await;
         hold.release();
     }

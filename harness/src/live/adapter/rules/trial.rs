@@ -29,8 +29,8 @@ pub(super) const MEDIUM_TTL: Duration = Duration::from_secs(30);
 pub(crate) const SHORT_TTL_MS: u32 = 500;
 /// Enough time for a command to reach all nodes, or for a waiting client to retry.
 pub(super) const SHORT_WAIT: Duration = Duration::from_millis(300);
-/// The interval between polls of a key. It is not shorter, because each poll blocks the tests that
-/// run concurrently.
+/// The interval between polls of a key. Don't make it shorter: each poll blocks the tests that run
+/// concurrently.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The result of testing one rule. It says whether the adapter or its library is at fault, because
@@ -44,14 +44,17 @@ pub(crate) enum Outcome {
     Note(String),
     /// The adapter follows the protocol, but its library is unsafe.
     LibraryBug(Harm, Excuse, String),
-    /// The rule is broken, but a correct library can look the same behind its adapter.
+    /// The rule appears to be broken, but the harness cannot be sure. Seen through its adapter, a
+    /// correct library can behave in the same way.
     SuspectedBug(Harm, String),
 }
 
 /// The reason why a test did not pass. Its message says what was seen.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RuleError {
-    /// The rule is broken. `bug` is `None` if only the adapter can be the cause.
+    /// The rule is broken. If the library may be the cause, `bug` has the harm, and the shortest
+    /// stall of the machine that could cause a false alarm. It is `None` if only the adapter can be
+    /// the cause.
     #[error("{seen}")]
     Broken { seen: String, advice: &'static str, bug: Option<(Harm, Excuse)> },
     /// The nodes do not store the lock under the key that the adapter has declared. Contains the
@@ -82,7 +85,8 @@ pub(crate) enum RuleError {
     Nodes(#[from] NodeError),
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// No further rule can be tested either.
+    /// An error that ends the whole check, because it keeps all further rules from being tested
+    /// too.
     #[error(transparent)]
     Fatal(#[from] CheckError),
 }
@@ -112,8 +116,11 @@ impl RuleError {
         })
     }
 
-    /// If the library may have caused this error, returns the harm, and the shortest stall that
-    /// could explain it instead.
+    /// Describes this error as a bug in the library, or returns `None` if the library is not to
+    /// blame.
+    ///
+    /// The `Harm` is the effect of the bug. The `Excuse` is the shortest stall of the machine that
+    /// could cause the same error with a correct library.
     pub(crate) fn bug(&self) -> Option<(Harm, Excuse)> {
         match self {
             Self::Broken { bug, .. } => *bug,
@@ -192,7 +199,7 @@ pub(crate) struct Trial<'a> {
     pub(crate) start_timeout: Duration,
     /// How long the start and `init` took on healthy nodes. The rule `start` measures it.
     pub(crate) start_time: Duration,
-    /// On how many nodes a release may leave its key.
+    /// The maximum number of nodes that may still have a lock's key after its release.
     pub(crate) max_leftover_keys: usize,
     /// Direct access to the servers that the client really uses.
     pub(crate) nodes: Nodes,
@@ -222,7 +229,8 @@ impl Trial<'_> {
 
     /// Waits until a lock with the short ttl has expired on all nodes.
     pub(super) async fn wait_for_expiry(&mut self, key: &str) -> Result<(), RuleError> {
-        // If the client stores its lock under another key, all we can do is wait out the ttl.
+        // If no node has `key`, the client may store its lock under another key. Polling would not
+        // see that key expire, so sleep until the ttl has passed.
         if !has_key(&self.nodes.read(key)?) {
             tokio::time::sleep(self.short_ttl + SHORT_WAIT).await;
         }
@@ -279,7 +287,8 @@ pub(super) fn check_validity(valid: Duration) -> Result<(), RuleError> {
         return Ok(());
     }
 
-    // A lock without validity is useless, and one that outlasts its keys is unsafe.
+    // A validity of zero makes the lock useless (`NoLock`). A validity above the ttl is unsafe,
+    // because the client relies on the lock after its keys have expired (`NoMajority`).
     let harm = if valid.is_zero() { Harm::NoLock } else { Harm::NoMajority };
     Err(client_bug(
         harm,
@@ -403,8 +412,10 @@ impl Client {
         })
     }
 
-    /// Acquires a lock with a short ttl, and retries on failure. Many clients derive their timeout
-    /// from the ttl, and a busy machine can exceed it.
+    /// Acquires a lock with a short ttl, and retries on failure.
+    ///
+    /// Many clients derive their timeout from the ttl. With a short ttl, an attempt can therefore
+    /// time out just because the machine is busy.
     pub(super) async fn acquire_short(
         &mut self,
         resource: &str,
@@ -450,8 +461,10 @@ impl Client {
         }
     }
 
-    /// Returns the error for a client whose stdout has closed. It sends one more request, because
-    /// the error of that request has the exit status and the stderr of the process.
+    /// Returns the error for a client whose stdout has closed.
+    ///
+    /// It sends the client one more request, which is expected to fail. The resulting error
+    /// contains the exit status and the stderr of the process.
     pub(super) async fn explain_closed_stdout(&mut self) -> RuleError {
         match self.adapter.send_unknown_op(self.reply_timeout).await {
             Err(error) => error.into(),

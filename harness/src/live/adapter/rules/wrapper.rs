@@ -82,8 +82,9 @@ fn orphan_overlaps_next_holder(
         kill_process(pid, Signal::TERM).map_err(std::io::Error::from)?;
     }
 
-    // Give a faulty wrapper time to run the second command. A correct one waits for the child, so
-    // this wait may time out.
+    // Start the second command while the child is still running, and give a faulty wrapper time to
+    // run it. A correct wrapper holds the lock until the child exits, so `done` need not appear
+    // yet.
     let _second = scripts.start(wrapper, DETECT_CHILD)?;
     scripts.appears_within("done", start_time + ORPHAN_LIFETIME);
 
@@ -120,8 +121,8 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
     let began = Instant::now();
     let _first = start(reader, "first")?;
     scripts.wait_for("first", "first reader")?;
-    // Add the measured startup time, because a wrapper that is still starting looks the same as one
-    // that waits for the lock.
+    // Add the first reader's startup time to the time for which later commands are watched. A
+    // wrapper that is still starting looks the same as one that waits for the lock.
     let watch_time = began.elapsed() + WATCH_TIME;
     scripts.nodes[0].kill()?;
     let _second = start(reader, "second")?;

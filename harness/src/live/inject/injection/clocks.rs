@@ -34,9 +34,9 @@ impl Injection<'_> {
             evidence.push(format!("n{node}'s clock was {offset_ms:+} ms off"));
         }
 
-        // For clients, only add the evidence. Each targeted client was configured at startup to let
-        // its clock drift. If a client cannot do that, the harness emulates the drift in the
-        // client's leases.
+        // A client's clock needs no change here, so only add the evidence. Each targeted client was
+        // told at startup to let its clock drift. For a client that cannot do that, the harness
+        // emulates the drift by scaling the validity that the client reports.
         if self.context.controls_clients() {
             let percent = f64::from(ppm) / PPM_PER_PERCENT;
             for client in &self.clients {
@@ -48,9 +48,11 @@ impl Injection<'_> {
 
     /// Makes the nodes' clocks jump.
     ///
-    /// Where possible, a clock is set ahead for the rest of the run. Otherwise the jump is emulated
-    /// by shifting the expiry of all keys. If the first key existed at the time of the jump, the
-    /// evidence reports it as dropped.
+    /// Where possible, a clock is set ahead for the rest of the run. Where it is not, the jump is
+    /// emulated by shifting the expiry of all keys on the node.
+    ///
+    /// The evidence says that a node "dropped a key" if the node had the first resource's lock key
+    /// just before the jump. Whether the jump has really made that key expire is not checked.
     pub(super) async fn jump_clocks(&self, by_us: i64) -> Result<Evidence, NodeError> {
         let database = self.context.database;
         let by_ms = by_us / 1_000;
@@ -59,8 +61,9 @@ impl Injection<'_> {
         let mut have_all_moved = !self.nodes.is_empty();
         for &node in &self.nodes {
             let key = self.context.first_key();
-            // Move a real clock only forwards. The judge does not allow for fences that come from a
-            // clock that was set back.
+            // Move a real clock only forwards, and emulate a jump backwards. A fencing token may be
+            // derived from a node's clock, and the judge does not allow for tokens from a clock
+            // that was set back.
             let may_move = by_ms > 0 && self.may_move_clock(node);
             let jump = self.on_node(node, move |server| {
                 let had_key: bool = server.query_in(database, &["EXISTS", &key])?;
@@ -100,19 +103,20 @@ impl Injection<'_> {
     }
 }
 
-/// Sets a node's clock ahead, and returns whether its `TIME` has followed. A statically linked
-/// server ignores libfaketime.
+/// Sets a node's clock ahead through libfaketime, and returns whether the node's `TIME` shows the
+/// jump. It does not if the server is statically linked, because such a server ignores libfaketime.
 fn advance_clock(server: &dyn Node, by_ms: i64) -> Result<bool, NodeError> {
     let offset_ms = measure_offset_ms(server)?;
     let before = server.clock()?;
     server.set_clock(offset_ms + by_ms, NORMAL_RATE_PPM)?;
 
-    // Require only half of the jump to show in `TIME`, because the measured offset can fall short
-    // by a round trip.
+    // Require only half of the jump to show in `TIME`. The new setting is based on `offset_ms`,
+    // which can be too small by a round trip, so the clock may move by less than `by_ms`.
     Ok(server.clock()? >= before + Duration::from_millis(by_ms.unsigned_abs()) / 2)
 }
 
-/// Sets the rate of a node's clock. Keeps and returns the offset that earlier faults have left.
+/// Sets the rate of a node's clock, without changing its current offset. Returns that offset, which
+/// earlier faults may have left.
 fn start_drift(server: &dyn Node, ppm: i32) -> Result<i64, NodeError> {
     let offset_ms = measure_offset_ms(server)?;
     server.set_clock(offset_ms, ppm)?;
@@ -126,25 +130,27 @@ fn stop_drift(
     began: Instant,
     ppm: i32,
 ) -> Result<i64, NodeError> {
-    // Only a measurement proves that the clock has drifted, so the report gets this value.
+    // Measure the offset for the report, because only a measurement proves that the clock has
+    // really drifted.
     let measured_offset_ms = measure_offset_ms(server)?;
 
-    // Leave the clock where the drift has taken it, or the clock would jump. That offset is
-    // calculated, because a measurement can fall short by a round trip.
+    // Keep the offset that the drift has built up, so that the clock does not jump. Calculate it
+    // from the rate, because `measured_offset_ms` can be too small by a round trip.
     let gained_ms = began.elapsed().as_millis() as i64 * i64::from(ppm) / MILLION;
     server.set_clock(initial_offset_ms + gained_ms, NORMAL_RATE_PPM)?;
     Ok(measured_offset_ms)
 }
 
-/// Compares the server's `TIME` with this machine's clock.
+/// Returns how far the server's `TIME` is ahead of this machine's clock, in milliseconds.
 fn measure_offset_ms(server: &dyn Node) -> Result<i64, NodeError> {
     let before = local_time_ms();
     let server_time = server.clock()?.as_millis() as i64;
-    // `clamp` below would panic if this machine's clock had just been set back.
+    // Keep `after` at or above `before`, even if this machine's clock has just been set back.
+    // `clamp` below panics if its bounds are in the wrong order.
     let after = local_time_ms().max(before);
 
-    // The node read its clock at some time between `before` and `after`. So count only the distance
-    // of `server_time` from that interval as an offset.
+    // The node read its clock at some time between `before` and `after`. So the offset is 0 if
+    // `server_time` lies in that interval, and is the distance to the nearer end if it does not.
     Ok(server_time - server_time.clamp(before, after))
 }
 

@@ -31,7 +31,8 @@ const REST_MS: Range<u64> = 100..900;
 const WAIT_MS: RangeTo<u64> = ..1_500;
 const CANCEL_AFTER_MS: RangeTo<u64> = ..30;
 const WORK_MS: Range<u64> = 2..60;
-/// The delay before a late write, which gives the next holder time to access the resource first.
+/// The delay before a worker writes although it has lost its lock. It gives the next holder time to
+/// access the resource first.
 const LATE_WRITE_DELAY_MS: RangeTo<u64> = ..40;
 
 /// The share of cycles after which a new client replaces the old one.
@@ -45,7 +46,8 @@ const DROP_PERCENT: u8 = 10;
 
 /// The limit of background renewal, in ttls. It is well above the longest hold.
 const MAX_RENEWAL_TTLS: u32 = 3;
-/// Spreads the seeds of runs apart, before a client's number is added.
+/// A worker's seed is the run's seed times this number, plus the client's number. The
+/// multiplication spreads the seeds of consecutive runs apart.
 const SEED_MULTIPLIER: u64 = 31;
 
 /// The task that drives one client.
@@ -121,7 +123,8 @@ impl Worker {
             self.write(resource, fence, value_read);
         }
 
-        // Tell the judge first, because another client may get the lock before the release returns.
+        // End the hold in the judge before releasing. Another client may get the lock before the
+        // release returns, and the judge would then see two holders.
         shared.judge.end_hold(resource, self.client);
         if let Some(guard) = after_hold.guard
             && !self.chance(DROP_PERCENT)
@@ -143,7 +146,8 @@ impl Worker {
         (options, is_renewed)
     }
 
-    /// Updates the resource, and counts whether it has accepted the fence.
+    /// Writes to the resource, and counts the write as accepted or as rejected for its fencing
+    /// token.
     fn write(&self, resource: usize, fence: Option<u64>, value_read: u64) {
         let is_accepted = self.shared.judge.write(resource, self.client, fence, value_read);
         if is_accepted {
@@ -177,14 +181,14 @@ impl Worker {
         match result {
             Some(Err(Error::Contended { .. })) => shared.counts().contended += 1,
             Some(_) => shared.counts().unavailable += 1,
-            // `finish_or_cancel` has recorded the reason.
+            // The acquire was cancelled or has hung, and `finish_or_cancel` has recorded that.
             None => {}
         }
         None
     }
 
-    /// Waits for an acquire, but cancels a few acquires. Returns `None` if it was cancelled or has
-    /// hung.
+    /// Waits for an acquire. In `CANCEL_PERCENT` of the calls, cancels it if it has not finished
+    /// after a short random time. Returns `None` if it was cancelled or has hung.
     async fn finish_or_cancel<T>(
         &mut self,
         resource: usize,
@@ -252,8 +256,9 @@ impl Worker {
         resource: usize,
         options: &Options,
     ) -> AfterHold {
-        // End the hold now, because the judge watches the old guard, which ends here. Don't
-        // register the adopted guard: adopting is not a new grant.
+        // End the hold in the judge now, because the judge watches the old guard, and `into_parts`
+        // consumes that guard. Don't call `begin_hold` for the adopted guard: adopting is not a new
+        // grant.
         self.shared.judge.end_hold(resource, self.client);
         let Ok(parts) = guard.into_parts() else { return AfterHold::ABANDONED };
         let Ok(guard) = redlatch.adopt(&parts, options) else { return AfterHold::ABANDONED };
