@@ -30,8 +30,8 @@ struct Document<'a> {
     key_prefix: &'a str,
     nodes: Vec<NodeDocument<'a>>,
     diagnostics: &'a [Diagnostic<'a>],
-    /// The same problems as `diagnostics`, under the old field names of commit c9ff9eb. Kept for
-    /// existing scripts.
+    /// The same problems as `diagnostics`, under their legacy field names (as of commit c9ff9eb).
+    /// Kept for existing scripts.
     findings: Vec<serde_json::Value>,
 }
 

@@ -21,7 +21,7 @@ pub struct Command {
 }
 
 /// Correlates a reply with its command. It carries the token, the round and the send time, so that
-/// a reply counts only for its own attempt, round and node (R7), however late it arrives.
+/// even a late reply is applied only to its own attempt, round and node (R7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CommandId {
     pub(crate) token: Token,

@@ -23,8 +23,10 @@ pub const GRACE: Duration = Duration::from_millis(200);
 /// How long a list stays registered after its client's last lock ends: at most `MARGIN.0`, and at
 /// least `MARGIN.1`.
 const MARGIN: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(60));
-/// A list stays registered for its lock's ttl plus a margin, but a ttl counts only up to this
-/// limit. Without it, the doctor would report a list long after its client has gone.
+/// The cap on the ttl from which a registration's lifetime is computed.
+///
+/// A client's node list stays registered for its lock's ttl plus `MARGIN`. If the ttl were not
+/// capped, the doctor could report a list long after its client has gone.
 const MAX_TTL: Duration = Duration::from_secs(24 * 3_600);
 /// The tolerance when a node id's age is compared with a list's age. Nodes report whole seconds,
 /// and a client's two rounds may be several seconds apart.
@@ -298,8 +300,8 @@ struct List<'a> {
     /// Milliseconds since the list was renewed.
     age: u64,
     remaining: Duration,
-    /// `_` followed by the client's name. Empty if the list was registered by a client as old as
-    /// commit 45a02a2.
+    /// `_` followed by the client's name. Empty if a legacy client (commit 45a02a2) registered the
+    /// list.
     client: &'a [u8],
 }
 

@@ -44,7 +44,8 @@ pub const ANY_TEXT: &str = "";
 
 /// The prefix of the channel on which a client's waiters are notified.
 pub const NOTIFY_CHANNEL: &str = "redlatch:notify:";
-/// The channel prefix for clients of commit c9ff9eb.
+/// The legacy prefix of the notification channel. Clients as old as commit c9ff9eb use it instead
+/// of [`NOTIFY_CHANNEL`].
 pub const CALL_CHANNEL: &str = "redlatch:call:";
 
 /// How long a free key is reserved for the next waiter (R18).
@@ -81,8 +82,8 @@ pub const LEAVES: u8 = b'x';
 pub const POLLER: &[u8] = b".";
 pub const POLLER_SCORE: u64 = 2_000_000_000_000_000;
 
-/// The number of hexadecimal digits in a token: the nonce's digits, plus eight for an attempt or a
-/// mark.
+/// The length of a token in hexadecimal digits. The first 32 digits are the nonce. The last eight
+/// are the attempt number, or a special value such as [`DONE_MARK`].
 pub const TOKEN_DIGITS: usize = 40;
 const NONCE_DIGITS: u64 = 32;
 

@@ -447,7 +447,7 @@ impl Options {
     }
 }
 
-/// Deprecated aliases for the names in commit c9ff9eb.
+/// Deprecated aliases for legacy names (as of commit c9ff9eb).
 #[doc(hidden)]
 impl Options {
     #[deprecated(note = "use `MAX_HOLD`")]

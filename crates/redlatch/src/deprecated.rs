@@ -1,4 +1,4 @@
-//! Deprecated aliases for the names that the API had at commit c9ff9eb.
+//! Deprecated aliases for the API's legacy names (as of commit c9ff9eb).
 
 use std::time::Duration;
 

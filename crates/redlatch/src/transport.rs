@@ -32,38 +32,42 @@ use futures_util::Stream;
 
 /// Sends commands to one node.
 ///
-/// Implement it to reach a node with another Redis client, a pool or a tunnel.
+/// Implement this trait to reach a node with another Redis client, a pool or a tunnel.
 ///
-/// The client polls these futures on its own thread, within a tokio runtime, or on the runtime
-/// given to [`Builder::runtime`](crate::Builder::runtime). The futures must not block. The client
-/// sets deadlines itself, and may drop a future at any point: a connection that still has a reply
-/// pending must then not go back to a pool, unless it matches replies to commands.
+/// Redlatch polls the futures that [`send`](Self::send) and [`subscribe`](Self::subscribe) return.
+/// It does so in a tokio runtime on its own thread, or on the runtime given to
+/// [`Builder::runtime`](crate::Builder::runtime). The futures must not block.
 ///
-/// Do not set a response timeout. If an acquire reaches the server after its release, only the
-/// acquire's late reply makes the client remove the key. Without that reply, the lock stays for its
-/// ttl.
+/// Redlatch enforces its own deadlines, and may drop a future at any point. The future's connection
+/// may then still have a reply pending. Do not return such a connection to a pool, unless the
+/// connection itself matches replies to commands.
+///
+/// Do not set a response timeout, because Redlatch needs even late replies. A delayed acquire can
+/// reach the server after its release, and set the lock's key. Redlatch learns of that key only
+/// from the acquire's reply, and then sends another release. If a timeout has discarded the reply,
+/// the key blocks the lock until its ttl expires.
 pub trait Transport: Send + Sync + 'static {
     /// Sends a command, given as its name and arguments, and returns the server's reply.
     ///
     /// Many calls run concurrently, and may reach the server in any order. All must reach the same
-    /// primary. Reconnect when the connection breaks; the client only calls `send` again. Do not
+    /// primary. Reconnect when the connection breaks; Redlatch only calls `send` again. Do not
     /// buffer the commands of dropped calls for a node that is down: that buffer would be
     /// unbounded.
     ///
     /// # Errors
-    /// If no reply was received. The client then retries the command once. An error reply from the
+    /// If no reply was received. Redlatch then retries the command once. An error reply from the
     /// server, including an authentication error, is a [`Reply::Error`].
     fn send(&self, command: &[&[u8]]) -> impl Future<Output = Result<Reply, Error>> + Send;
 
     /// Subscribes to `channel` on the same server, and returns when the server has confirmed that.
     ///
     /// With a subscription, a waiter learns immediately that it is its turn. The default returns
-    /// `None`, and waiters poll instead; they keep their queue positions either way. The client
+    /// `None`, and waiters poll instead; they keep their queue positions either way. Redlatch
     /// subscribes to two channels when it first has to wait, and drops the streams when it no
     /// longer needs them.
     ///
     /// # Errors
-    /// If subscribing fails. Waiters poll, and the client tries again later.
+    /// If subscribing fails. Waiters poll, and Redlatch tries again later.
     fn subscribe(
         &self,
         channel: &str,

@@ -31,9 +31,9 @@ impl OutputPaths {
 
     /// Checks that artefacts can be written, so that a bad path fails before the runs start.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        // Test the nearest ancestor of `--out` that exists, because a run that passes must not
-        // create a folder. The last ancestor of a relative path is empty, and means the current
-        // folder.
+        // Create a temporary file in the nearest ancestor of `--out` that exists. Don't create
+        // `--out` itself, because a run that passes must not leave a folder. For a relative path,
+        // the last ancestor is the empty path, which stands for the current folder.
         let exists = |path: &&Path| path.as_os_str().is_empty() || path.exists();
         let existing = self.out.ancestors().find(exists).unwrap_or(&self.out);
 
@@ -122,8 +122,8 @@ pub(crate) fn slug(name: &str) -> String {
 
 /// Builds a report case from the steps by which the model checker reached a violation.
 pub(crate) fn case_from_trace(story: &Story, nodes: usize, clients: usize, replay: &str) -> Case {
-    // The model checker has no clock, so its history spaces the steps `STEP` apart. Put the
-    // violation at the end.
+    // The model checker has no clock, so the history uses made-up times, one `STEP` apart. Put the
+    // violation at the end of that history.
     let time = story.steps.len() as u64 * STEP;
     let violation =
         Violation { invariant: story.invariant, time, client: None, story: story.end.clone() };

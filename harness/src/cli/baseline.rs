@@ -28,7 +28,8 @@ pub(crate) const TWO_HOLDERS: &str = Harm::TwoHolders.headline();
 /// The two failures that mean broken mutual exclusion. They are symptoms of the same bug, so a
 /// baseline that accepts one also accepts the other.
 ///
-/// Which symptom appears depends on whether another client tries to acquire at that moment.
+/// Either symptom can appear in a run: it depends on whether another client tries to acquire while
+/// the lock is unprotected.
 const EXCLUSION_FAILURES: [&str; 2] = [TWO_HOLDERS, Harm::NoMajority.headline()];
 
 const HEADER: &str = "\
@@ -71,8 +72,8 @@ impl Baseline {
             .any(|entry| entry.scenario == scenario && is_same_failure(entry.failure, failure))
     }
 
-    /// Returns whether `failure` is *critical*: if the baseline does not accept it, it counts
-    /// immediately. Other new failures count only if reruns fail too.
+    /// Returns whether `failure` is *critical*. A critical failure that is not in the baseline
+    /// fails the command immediately. Any other new failure does so only if reruns fail too.
     ///
     /// A failure or a hang of the user's command is always critical. Broken mutual exclusion is
     /// critical unless the baseline accepts it in some scenario, which makes it a known weakness of

@@ -95,7 +95,8 @@ fn build_case(bug: &PlantedBug, finding: &Finding) -> Case {
                     let bounds = make_bounds();
                     (bounds.nodes, bounds.clients)
                 }
-                // This cannot happen: only the model checker gives its evidence as a story.
+                // This arm is never taken: the evidence is a `Story`, which only the model checker
+                // produces.
                 Checker::Simulator(..) => (0, 0),
             };
             artefacts::case_from_trace(story, nodes, clients, &replay)

@@ -51,8 +51,8 @@ pub(crate) enum Severity {
     Excused,
     /// A problem that the client does not claim to prevent.
     Warning,
-    /// A known limitation: any client that lacks the same abilities, such as fencing, has this
-    /// problem too.
+    /// A known limitation. The client lacks an ability, such as fencing, and any client without
+    /// that ability has the same problem.
     Expected,
     /// The harness could not judge something.
     Untested,
@@ -130,8 +130,8 @@ impl Entry {
 impl Severity {
     /// Returns the label that starts a finding's line.
     ///
-    /// No label equals a verdict such as `passed`, so scripts that count runs by their verdict do
-    /// not count these lines too.
+    /// The labels differ from the verdicts, such as `passed`. A script may count runs by searching
+    /// the output for a verdict, and must not match these lines.
     const fn label(self) -> &'static str {
         match self {
             Self::Failure => "failure",
@@ -143,12 +143,12 @@ impl Severity {
     }
 }
 
-/// Returns a title for a warning that any client without fencing or a restart guard would get.
+/// If a warning is a known limitation of the client, returns the title under which to list it.
+/// Returns `None` for any other warning.
 ///
-/// Fencing tokens stop the late write of a former holder. A restart guard keeps a node that has
-/// lost its keys from voting.
-///
-/// Returns `None` if the client's missing abilities do not explain the warning.
+/// A known limitation is a problem that follows from a missing ability. Without fencing tokens,
+/// nothing stops the late write of a former holder. Without a restart guard, a node that has lost
+/// its keys can vote for a second holder.
 fn known_limitation(run: &Judged, found: &Found) -> Option<&'static str> {
     let scenario = Scenario::named(&run.plan.scenario)?;
     let nodes_lose_keys = scenario.breaks != Breaks::Nothing;

@@ -121,7 +121,7 @@ fn internal_commands_help() -> String {
     text
 }
 
-/// The verdict on a run, which decides the exit code. The largest is the worst.
+/// The verdict on a run, which decides the exit code. The variants are ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
     /// All checks passed. Exit code 0.

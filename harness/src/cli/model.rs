@@ -13,7 +13,8 @@ use super::artefacts::{self, OutputPaths};
 use super::{Error, Verdict, heading, spinner};
 
 const MILLION: f64 = 1e6;
-/// Prevents a division by zero in the rate of a tiny model.
+/// The minimum elapsed time when computing a model's rate. A tiny model could otherwise cause a
+/// division by zero.
 const MIN_SECONDS: f64 = 1e-3;
 
 #[derive(Debug, clap::Args)]
@@ -157,7 +158,8 @@ fn judge(args: &Args, outcome: &model::Outcome) -> CaseResult {
         return CaseResult::Unknown { why };
     }
 
-    // A model also has to reach the situations that it was built to test.
+    // Treat the result as inconclusive if the model never reached a situation that it was built to
+    // test.
     if !outcome.missing.is_empty() {
         let why = format!("never happened, so this proves little: {}", outcome.missing.join(", "));
         return CaseResult::Unknown { why };

@@ -16,7 +16,8 @@ use super::{Error, Verdict};
 
 /// The time limit for shrinking a failure, unless `--budget` is set.
 const MAX_SHRINKING: Duration = Duration::from_secs(300);
-/// How many times a simpler plan is run, because failures on real machines do not always reproduce.
+/// How many times to run each simpler plan during shrinking. One run is not enough, because
+/// failures on real machines do not always reproduce.
 const RUNS_PER_CANDIDATE: usize = 2;
 
 /// The settings of a search for a failing plan.
@@ -50,12 +51,13 @@ impl Search {
         reporter.register(&all_plans, left_out)?;
         reporter.show_progress()?;
 
-        // Small batches let the search stop soon after a failure.
+        // Run only `parallelism` plans at a time, so that the search stops soon after a failure.
         for batch in trees.chunks_mut(self.parallelism) {
             let plans = batch.iter().map(ValueTree::current).collect();
             let Some(mut failed) = first_failure(runner, &mut reporter, plans)? else { continue };
 
-            // Runs end in any order, so find the tree by its plan.
+            // Find the failed run's tree by comparing plans. An index would not do, because runs
+            // end in any order.
             if let Some(tree) = batch.iter_mut().find(|tree| tree.current() == failed.plan) {
                 failed = self.shrink(runner, &reporter, tree, failed)?;
             }
@@ -92,7 +94,8 @@ impl Search {
                 failed = simpler;
                 has_candidate = tree.simplify();
             } else {
-                // The last step removed something that the failure needs, so go back.
+                // This plan no longer fails, so the last simplification removed something that the
+                // failure needs. Back off to a more complex plan.
                 has_candidate = tree.complicate();
             }
         }
@@ -134,7 +137,8 @@ fn first_failure(
     let mut failed = None;
     reporter.run_plans(runner, plans, &mut |reporter, run| {
         let is_first_failure = failed.is_none() && !run.failures.is_empty();
-        // `--write-baseline` collects the failures of all plans, so it must not stop at the first.
+        // Keep the first failed run for shrinking, which ends the search. The exception is
+        // `--write-baseline`, which has to collect the failures of all plans.
         if is_first_failure && !reporter.is_writing_baseline() {
             failed = Some(run);
         } else {

@@ -31,7 +31,8 @@ use super::{CommandLine, Error, Verdict, heading, quote, random_seed};
 /// The maximum number of keys in the list of locks.
 const MAX_LISTED_KEYS: usize = 20;
 
-/// The outage length for `--smoke`. It outlasts a client's default wait, even on a busy machine.
+/// The outage length for `--smoke`. It is longer than a client waits for a lock by default, even on
+/// a busy machine.
 const SMOKE_OUTAGE: Duration = Duration::from_secs(15);
 
 /// The scenarios of `--smoke`: no fault, a lock that vanishes, an outage before and after a grant.
@@ -113,8 +114,8 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Returns whether no flag selects scenarios. The default set has the scenarios in which a
-    /// correct application keeps getting its locks.
+    /// Returns `true` if no flag selects scenarios, so that the default set runs. That set consists
+    /// of the scenarios in which a correct application keeps getting its locks.
     const fn is_default_set(&self) -> bool {
         !self.smoke && !self.scenarios.has_names() && self.scenarios.faults.is_empty()
     }
@@ -187,7 +188,7 @@ fn schedule_scenarios(args: &Args, seed: u64) -> Result<Schedule, Error> {
     let mut plans = Vec::new();
     for round in 0..args.reports.rounds(DEFAULT_ROUNDS) {
         for scenario in &possible {
-            // `check_possible` has already reported the scenarios for which this fails.
+            // Skip a scenario whose plan cannot be drawn. `check_possible` has already reported it.
             if let Ok(plan) = draw_plan(args, scenario, seed.wrapping_add(round)) {
                 plans.push(plan);
             }
@@ -226,7 +227,8 @@ fn check_possible(
     Ok(())
 }
 
-/// Names the scenarios that run only on request.
+/// Lists the scenarios that could have run but are not in the default set, so that the user can
+/// request them.
 fn describe_untried_scenarios(args: &Args, plans: &[Plan]) -> String {
     let any_seed = 0;
     let mut others = Vec::new();
@@ -251,7 +253,7 @@ fn describe_untried_scenarios(args: &Args, plans: &[Plan]) -> String {
 fn draw_plan(args: &Args, scenario: &Scenario, seed: u64) -> Result<Plan, String> {
     let drawn = rehearsal::plan(scenario, seed, args.nodes.count(), args.nodes.pace())
         .map_err(|error| error.to_string())?;
-    // Stretch all times of the plan in proportion to `--ttl`.
+    // Multiply all times of the plan by the ratio of `--ttl` to the default ttl.
     let mut plan = args.times.scale(&args.nodes).plan(&drawn);
 
     if let Some(length) = args.outage_length() {
@@ -277,7 +279,8 @@ impl Runner for CommandRunner<'_> {
             argv,
             locks,
             timeout: *timeout,
-            // With `--outage` or `--smoke`, an outage begins at the first lock, not on connecting.
+            // With `--outage` or `--smoke`, an outage begins when the command takes its first lock,
+            // rather than when it connects.
             outage_waits_for_lock: self.args.outage_length().is_some(),
             is_cancelled: &self.is_cancelled,
         };
@@ -299,8 +302,8 @@ impl Runner for CommandRunner<'_> {
         Ok(())
     }
 
-    /// Draws the plan of the same scenario with `seed`. It falls back to `old` on an error, which
-    /// should not happen, because `old` was drawn with the same settings.
+    /// Draws a new plan from the scenario of `old`, with `seed`. Returns a copy of `old` if drawing
+    /// fails. That should not happen, because `old` was drawn with the same settings.
     fn with_seed(&self, old: &Plan, seed: u64) -> Plan {
         let Some(scenario) = Scenario::named(&old.scenario) else { return old.clone() };
         draw_plan(self.args, scenario, seed).unwrap_or_else(|_| old.clone())
@@ -335,8 +338,8 @@ impl<'a> CommandRunner<'a> {
         let caption = description.timeline_caption(&plan.scenario, &rehearsed.output);
         let artefacts = Artefacts {
             folder: format!("rehearse-{}-{:#x}", plan.scenario, plan.seed),
-            // Put the caption in `proven`, even if the run failed: the timeline always shows that
-            // field as its headline.
+            // Put the caption in `proven`, even if the run failed, because the timeline always
+            // shows `proven` as its headline.
             case: Case { replay: replay.clone(), proven: Some(caption), ..rehearsed.case },
         };
 
@@ -403,8 +406,8 @@ struct Description {
     is_uneventful: bool,
     /// For a run that passed, what it does and does not prove.
     caveats: Option<String>,
-    /// For a run that passed, one entry for each thing that it did not test, such as "No second
-    /// holder came".
+    /// For a run that passed, the checks that the run could not make, such as "No second holder
+    /// came".
     untested: Vec<Entry>,
 }
 
@@ -460,7 +463,8 @@ fn announce(plan: &Plan) {
 /// Returns the names of a run's failures, such as "command hangs".
 fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
     let mut failures = Vec::new();
-    // Ignore the exit status of a command that never reached a node: it is misconfigured.
+    // Check the exit status only if the command has reached a node. A command that never did is
+    // misconfigured, so its exit status says nothing about its locks.
     if rehearsed.has_used_nodes {
         match rehearsed.status {
             // The harness stopped the command at `--timeout`.
@@ -512,8 +516,8 @@ fn why_inconclusive(plan: &Plan, rehearsed: &Rehearsed) -> Option<&'static str> 
     let took_no_lock = rehearsed.keys.is_empty();
     let hit_the_only_node = has_fault_fired(rehearsed) && plan.shape.nodes == 1;
     let fault_missed = !has_fault_fired(rehearsed) && !plan.faults.is_empty();
-    // Without `--lock`, the harness guesses which keys are locks, so the fault may have hit a key
-    // that is not a lock.
+    // Without `--lock`, the harness has to guess which keys are locks. If the fault missed the
+    // likeliest candidates, it may have hit only a key that is not a lock.
     let fault_hit_wrong_key = rehearsed.has_missed_likeliest_locks;
 
     if took_no_lock && hit_the_only_node {
@@ -542,7 +546,8 @@ fn describe_verdict(plan: &Plan, rehearsed: &Rehearsed, result: &CaseResult, exi
     let opening = if let CaseResult::Unknown { why } = result { why.as_str() } else { exit };
     let mut sentences = vec![format!("{opening}.")];
 
-    // Give the length of the outage, unless the run passed: then the caveats already give it.
+    // State the length of the outage here only if the run did not pass. For a run that passed, the
+    // caveats state it.
     if has_fault_fired(rehearsed) && *result != CaseResult::Valid {
         sentences.extend(rehearsal::outage(plan).map(describe_outage_length));
     }
@@ -551,8 +556,8 @@ fn describe_verdict(plan: &Plan, rehearsed: &Rehearsed, result: &CaseResult, exi
     sentences.extend(first_affected_lock);
     sentences.extend(rehearsed.overlap.clone());
 
-    // If the command failed and the harness may have missed a second holder, say so, because that
-    // holder could be the cause. For a run that passed, the caveats say this instead.
+    // If the command failed, warn that the harness may have missed a second holder, who could have
+    // caused the failure. For a run that passed, the caveats contain this warning.
     let has_failed = Verdict::of(result) == Verdict::Violation;
     if has_failed
         && rehearsed.overlap.is_none()
@@ -643,7 +648,8 @@ impl PassedRun<'_> {
     }
 }
 
-/// Explains what an outage of `length` proves, given that the command ran for `elapsed` of it.
+/// Explains what a run with an outage proves. The outage was to last for `length`, and the command
+/// kept running for `elapsed` after it began.
 ///
 /// The harness does not know how long the command's calls wait, or whether one has failed.
 fn explain_outage(length: Duration, elapsed: Duration) -> String {

@@ -21,8 +21,9 @@ use super::{Error, Verdict, read};
 
 /// How many times each scenario runs when a baseline is written.
 ///
-/// With a baseline, most new failures count only if they happen three times in a row. A failure
-/// that did not appear in any of five runs is unlikely to do that.
+/// Later runs tolerate most failures that are missing from the baseline, unless they happen three
+/// times in a row. A failure that did not appear in any of five runs is unlikely to be that
+/// frequent.
 const BASELINE_ROUNDS: u64 = 5;
 
 const END_OF_OUTPUT: &str = "The end of the command's output:";
@@ -113,12 +114,14 @@ impl Reports {
 
 /// A run that has ended.
 ///
-/// A failure is *excused* if the baseline accepts it, or if it does not repeat.
+/// A failure is *excused* if the baseline accepts it, or if it does not repeat in reruns. An
+/// excused failure is still reported, but does not fail the command.
 #[derive(Clone, Debug)]
 pub(crate) struct FinishedRun {
     pub(crate) plan: Plan,
     pub(crate) result: CaseResult,
-    /// The names of the failures that count. A failure is removed from here when it is excused.
+    /// The names of the failures that fail the command. A failure is removed from this list if the
+    /// baseline accepts it, or if it does not repeat.
     pub(crate) failures: Vec<&'static str>,
     /// The name and the story of each kind of violation. Only `live` has them.
     pub(crate) stories: Vec<(&'static str, String)>,
@@ -176,7 +179,8 @@ impl FinishedRun {
 
     /// Returns the names to look up in the baseline: the failures, or `unknown` if inconclusive.
     ///
-    /// A broken setup does not yield `unknown`, so that no baseline can excuse it.
+    /// If the run's setup was broken, the result omits `unknown`. A baseline that accepts
+    /// inconclusive runs therefore cannot hide a broken setup.
     fn baseline_names(&self) -> Vec<&'static str> {
         let is_unknown = matches!(self.result, CaseResult::Unknown { .. });
         if is_unknown && !self.has_broken_setup { vec![UNKNOWN] } else { self.failures.clone() }
@@ -188,11 +192,13 @@ impl FinishedRun {
         matches!(self.result, CaseResult::Skipped { .. }) && has_only_gaps
     }
 
-    /// Returns the run's findings, with accepted or unconfirmed failures marked as excused.
+    /// Returns the run's findings. A failure gets `Severity::Excused` if the baseline has accepted
+    /// it, or if it did not repeat.
     fn findings_to_report(&self) -> Vec<Entry> {
         let mut entries = self.findings.clone();
         for Entry { kind, .. } in &mut entries {
-            // Look up the entry by its title, which equals the failure's name in `failures`.
+            // A failure has been excused if it is no longer in `failures`. The names in that list
+            // equal the titles of the findings.
             let still_counts = self.failures.contains(&kind.title.as_str());
             if kind.severity == Severity::Failure && !still_counts {
                 kind.severity = Severity::Excused;
@@ -227,8 +233,8 @@ impl FinishedRun {
             CaseResult::Valid => self.caveats.clone().unwrap_or_default(),
             CaseResult::Skipped { why } | CaseResult::Unknown { why } => why.clone(),
             CaseResult::Violated { story, .. } => {
-                // Prefer the story of a failure that still counts, because `story` may describe an
-                // excused failure.
+                // Prefer the story of a failure that is still in `failures`. The result's own
+                // `story` may describe a failure that the baseline accepts.
                 let unexcused = self.stories.iter().find(|(name, _)| self.failures.contains(name));
                 let story = unexcused.map_or(story, |(_, story)| story);
                 format!("{}: {story}", self.failures.join(", "))
@@ -256,14 +262,14 @@ impl FinishedRun {
         result
     }
 
-    /// Returns `overlap` unless the run failed, in which case `reason` already mentions the
-    /// overlap.
+    /// Returns the sentence about two holders, if it still has to be reported. Returns `None` for a
+    /// failed run, because `reason` already mentions the overlap.
     fn unmentioned_overlap(&self) -> Option<&str> {
         let has_failed = Verdict::of(&self.result) == Verdict::Violation;
         if has_failed { None } else { self.overlap.as_deref() }
     }
 
-    /// Returns the run as skipped, without its failures.
+    /// Marks the run as skipped for the reason `why`, and clears its failures.
     fn excused(mut self, why: String) -> Self {
         self.lines.push(why.clone());
         Self { result: CaseResult::Skipped { why }, failures: Vec::new(), ..self }

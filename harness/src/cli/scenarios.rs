@@ -1,4 +1,4 @@
-//! The flags with which `live` and `rehearse` choose scenarios, and stretch their times.
+//! The flags with which `live` and `rehearse` choose scenarios, and scale their times.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ fn parse_scenario(name: &str) -> Result<&'static Scenario, String> {
         .ok_or_else(|| format!("unknown scenario; choose from {}", names.join(", ")))
 }
 
-/// The flag that stretches the times of scenarios.
+/// The `--ttl` flag, which scales all times of the scenarios.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Times {
     /// The ttl of locks in most scenarios; all other times are scaled with it [default: 500ms, in

@@ -108,7 +108,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let schedule = Schedule::new(args, &clients)?;
 
     let jobs = schedule.regular_jobs()?;
-    // The caption takes its sizes and its ttl from the first run.
+    // Describe the sizes and the ttl of the first run in the table's caption.
     if let Some(first) = jobs.first() {
         card.shape = first.job.plan.shape.to_string();
     }
@@ -116,7 +116,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let mut table = Table::new(args, card);
     table.run_jobs(&jobs, &clients);
 
-    // A finding counts only if it repeats, so cells with a single occurrence get more runs.
+    // The table shows a finding only if two runs had it. Add runs for each cell in which a finding
+    // has occurred only once.
     let extra_jobs = schedule.extra_jobs(&table.card)?;
     say!("{} more, where something was seen only once", extra_jobs.len());
     table.run_jobs(&extra_jobs, &clients);
@@ -322,8 +323,8 @@ impl<'a> Schedule<'a> {
 
     fn can_run(&self, server: &Server, scenario: &Scenario) -> bool {
         // If the main server can really shift its clock, run clock jumps only on servers that can
-        // too. A finding counts only if two runs show it, so the runs of a cell must not mix real
-        // jumps with emulated ones.
+        // too; other servers only emulate a jump. The table shows a finding only if two runs had
+        // it, so all runs of a cell must use the same kind of jump.
         let plan = || scenario.plan(self.args.seed, self.sizes);
         let has_jump = || plan().faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
         let has_clock = |server: &Server| server.abilities.contains(&Ability::ClockShift);
@@ -378,8 +379,8 @@ impl<'a> Table<'a> {
 
     /// Runs the jobs client by client, and enters their results.
     ///
-    /// A `Scale` stretches all times of a batch of runs. Each client needs a separate scale,
-    /// because some libraries can set a ttl only in whole seconds.
+    /// All runs of a batch share one `Scale`, the factor for their times. Each client gets its own
+    /// batch and scale, because some libraries can set a ttl only in whole seconds.
     fn run_jobs(&mut self, jobs: &[ScheduledJob], clients: &[Client]) {
         let nodes = &self.args.nodes;
         let parallelism = nodes.jobs(self.args.jobs);
@@ -420,7 +421,8 @@ impl<'a> Table<'a> {
         let column = &mut self.card.clients[position.column];
         let cell = &mut column.cells[position.row];
 
-        // All clients are judged by the same standard, whatever capabilities they declare.
+        // Use `Rigor::Strict`, so that all clients are judged by the same standard, whatever
+        // capabilities they declare.
         let mut failures = Vec::new();
         for found in run.failures(Rigor::Strict) {
             failures.push(found.harm().headline());
@@ -442,7 +444,8 @@ impl<'a> Table<'a> {
         update_client_details(column, run);
         print_result(job, &summary(run, &failures));
 
-        // A cell links to the run with the most distinct findings.
+        // Write this run's timeline if the run has more distinct findings than any earlier run of
+        // the cell. The cell links to only one timeline.
         let finding_count = failures.len() + remarks.len();
         let previous_count = self.findings_in_timeline.get(&position);
         if previous_count.is_none_or(|previous| finding_count > *previous) {
@@ -523,8 +526,8 @@ fn print_result(job: &Job, result: &str) {
     say!("{:<18}{:<22}{result}", job.setup.adapter.name, job.plan.scenario);
 }
 
-/// Returns the *remarks* on a run: notable events that are not among its `failures`. The map leads
-/// from each headline to a description.
+/// Returns the *remarks* on a run: notable events that are not among its `failures`. The result
+/// maps each remark's headline to its description.
 ///
 /// If fencing tokens make an overlap of two holders harmless, the overlap is neither a violation
 /// nor a warning. The table must still show it.

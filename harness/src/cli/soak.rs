@@ -44,7 +44,7 @@ const SIMULATOR_SLOTS: u32 = 6;
 /// The scenarios and the stress test each get this many slots, because real servers are slow.
 const LIVE_SLOTS: u32 = 9;
 const SLOTS_PER_ROUND: u32 = SIMULATOR_SLOTS + 2 * LIVE_SLOTS;
-/// So many seeds that only the time limit ends a simulation.
+/// A number of seeds that is never reached, so that only the time limit ends a simulation.
 const UNLIMITED_SEEDS: u64 = u64::MAX / 2;
 const NANOS_PER_SECOND: f64 = 1e9;
 
@@ -213,8 +213,8 @@ impl Totals {
         }
     }
 
-    /// Returns the name of each check that has had only inconclusive runs, with the reason for the
-    /// latest one.
+    /// Returns the checks that have had only inconclusive runs. Each item is the check's name, and
+    /// the reason why its latest run was inconclusive.
     fn unknown_checks(&self) -> impl Iterator<Item = (&String, &String)> {
         let without_runs = self.checks.iter().filter(|(_, check)| check.runs == 0);
         without_runs.filter_map(|(name, check)| Some((name, check.doubt.as_ref()?)))

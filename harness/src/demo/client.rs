@@ -17,8 +17,8 @@ use super::{LOCK, TTL};
 
 /// A client holds every 16th lock for too long.
 const PAUSE_EVERY: u32 = 16;
-/// The grant during which client 0 first pauses: its second. Each further client starts
-/// `PAUSE_STAGGER` grants later.
+/// Client 0 first pauses during its second grant. Each further client first pauses `PAUSE_STAGGER`
+/// grants later than the previous one.
 const FIRST_PAUSE: u32 = 2;
 const PAUSE_STAGGER: u32 = 4;
 /// How much longer than the ttl a pause lasts.

@@ -163,8 +163,9 @@ async fn run_workload(
     recorder: &Arc<Recorder>,
 ) -> Result<(), Error> {
     let clients = (0..CLIENTS).map(|_| build_client(cluster)).collect::<Result<Vec<_>, _>>()?;
-    // Mark the nodes as new. Otherwise they look as if they had lost their data, and do not vote at
-    // first. The mark is stored on the nodes, so one call serves all clients.
+    // Declare the nodes as new. An empty node otherwise looks as if it had lost its data, and the
+    // restart guard would keep it from voting at first. The nodes store the declaration, so one
+    // call serves all clients.
     clients[0].declare_fresh().await;
 
     let stop_at = Instant::now() + RUN_DURATION;

@@ -31,8 +31,8 @@ const RESOURCE: u8 = 0;
 const NO_FENCE: u64 = 0;
 /// The placeholder in the history for the value of a rejected read.
 const NO_VALUE: u64 = 0;
-/// The attempt number to assume if a grant's token cannot be read, because its key is already gone
-/// from all nodes.
+/// The attempt number to assume for a grant whose token is unknown. Tokens are read from the nodes,
+/// and the key may already be gone from all of them.
 const FIRST_ATTEMPT: u32 = 1;
 /// An estimate of how long a restarted node is quarantined, and so cannot vote. The real end is
 /// recorded when the quarantine is over.
@@ -148,9 +148,11 @@ impl Recorder {
         self.keep_violation(&mut self.state(), client, [broken]);
     }
 
-    /// Keeps the one violation to report: the first with two holders, or else the first of all.
+    /// Stores a violation, unless one is already stored. Only one violation is reported, and "two
+    /// holders" replaces any other kind.
     ///
-    /// With `--broken`, fences often get out of order first, but the demo is about two holders.
+    /// With `--broken`, the first violation is often a fence that is out of order. But the demo is
+    /// meant to show two holders.
     fn keep_violation(
         &self,
         state: &mut State,
@@ -242,7 +244,8 @@ impl Recorder {
     fn judge_grant(&self, state: &mut State, client: u8, lease: &LeaseView) {
         let now = self.started.elapsed();
         // The judge calls `remaining` later, to learn whether the client still holds the lock. The
-        // closure ignores the judge's time, because the lease reads its own clock.
+        // judge passes its current time, but the closure ignores it, because the lease has its own
+        // clock.
         let kept_lease = lease.clone();
         let remaining = Box::new(move |_judge_time| kept_lease.remaining());
 
@@ -279,8 +282,8 @@ impl Recorder {
         read
     }
 
-    /// Increments the protected resource. If the resource accepts the write, but has changed since
-    /// the client read `value_read`, an update is lost.
+    /// Writes `value_read` plus one to the protected resource. This is a lost update if the
+    /// resource has changed since that read, and still accepts the write.
     pub(crate) fn write(&self, client: u8, lease: &LeaseView, value_read: u64) {
         let mut state = self.state();
         let access = state.resource.write(lease.fence(), value_read);

@@ -105,7 +105,8 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 
 /// Serves one connection.
 ///
-/// Reading never waits for execution, so a slow node's delay counts from each command's arrival.
+/// Commands are read and timestamped as they arrive, even while earlier ones wait to be executed. A
+/// slow node's delay therefore starts at each command's arrival.
 async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     // `TCP_NODELAY` only reduces latency, so ignore a failure.
     drop(stream.set_nodelay(true));
@@ -148,8 +149,8 @@ async fn execute_commands(
         }
 
         let Ok(args) = resp::arguments(&command) else { return };
-        // Pass a weak sender. `SUBSCRIBE` stores it, and a strong sender would keep the connection
-        // open.
+        // Pass a weak sender for replies. `SUBSCRIBE` stores the sender in the node, where a strong
+        // one would keep the connection open.
         let outbox = replies.downgrade();
         let Some(reply) = execute_when_resumed(&shared, &args, &outbox).await else { continue };
         if replies.send(reply).is_err() {

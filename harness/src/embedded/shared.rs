@@ -51,7 +51,8 @@ pub enum State {
 /// Runs one command on a node. The default is [`redlatch_node::Node::run`].
 pub type Behaviour = fn(&mut redlatch_node::Node, WallMillis, &Command<'_>, Notify<'_>) -> Value;
 
-/// The sender for bytes to a client. It works only while the client is connected.
+/// A weak sender for the bytes that go to one client. It cannot be upgraded once the client has
+/// disconnected.
 pub(super) type Outbox = mpsc::WeakUnboundedSender<Vec<u8>>;
 
 /// State that the node's thread and the test's handle share.
@@ -146,8 +147,9 @@ impl Machine {
 
     /// Copies `data` to `disk` if a new second has begun. Must be called before each change.
     ///
-    /// Syncing lazily has the same effect as a timer. Until its first change in a given second,
-    /// `data` is still what a timer would have saved at the start of that second.
+    /// This has the same effect as a timer that syncs every second. Just before the first change in
+    /// a given second, `data` still holds what the timer would have saved at the start of that
+    /// second.
     pub(super) fn sync_disk(&mut self) {
         let second = self.started.elapsed().as_secs();
         if second != self.last_sync_second {
@@ -253,8 +255,8 @@ fn notify_waiter(
     nonce: &[u8; 16],
     is_mute: bool,
 ) -> Notified {
-    // Get the nonce in hex. `reservation` reserves nothing here: it only builds a token, whose hex
-    // form begins with the nonce.
+    // Convert the nonce to hex by way of a token, whose hex form begins with the nonce.
+    // `reservation` only builds that token; it does not reserve anything.
     let hex = redlatch_node::reservation(nonce).to_hex();
     let channel = [b"redlatch:notify:", &hex[..CHANNEL_DIGITS]].concat();
     let payload = Value::Bytes(hex[..NONCE_DIGITS].to_vec());

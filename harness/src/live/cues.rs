@@ -32,13 +32,14 @@ const GRANT_TIMEOUT: Duration = SIGNAL_TIMEOUT.saturating_mul(2);
 /// The state of the cued acquire, which the workers and the faults share.
 #[derive(Debug)]
 pub(super) struct Cues {
-    /// The factor by which timeouts are stretched on a slow machine.
+    /// The factor by which timeouts are multiplied on a slow machine.
     pub(super) scale: Scale,
     pub(super) rivals: Rivals,
 
     /// How many faults have to begin before client 0 acquires.
     faults_before_acquire: usize,
-    /// Whether some fault waits for the grant, so that client 0 has to retry a failed acquire.
+    /// Whether some fault waits for client 0's grant. If so, client 0 has to retry a failed
+    /// acquire.
     is_grant_needed: bool,
 
     // The signals, in the order of the steps in the module documentation.
@@ -113,8 +114,9 @@ impl Cues {
         self.end_reservation();
     }
 
-    /// Signals that the cued acquire has failed. If a fault needs a grant, the resource stays
-    /// reserved, so client 0's next acquire is cued again.
+    /// Signals that the cued acquire has failed, which normally ends the reservation. If a fault is
+    /// waiting for a grant, the resource stays reserved, and client 0's next acquire becomes the
+    /// cued one.
     pub(super) fn announce_failure(&self) {
         if !self.is_grant_needed {
             self.end_reservation();
@@ -129,7 +131,7 @@ impl Cues {
 
 // The faults' side.
 impl Cues {
-    /// Waits until client 0 is about to acquire. Returns `false` on a timeout.
+    /// Waits until client 0 is about to acquire. Returns `false` if the wait times out.
     pub(super) async fn wait_for_acquire(&self) -> bool {
         wait_until_set(&self.is_acquire_announced, self.scale.of(SIGNAL_TIMEOUT)).await
     }
@@ -139,15 +141,16 @@ impl Cues {
         self.faults_begun.send_modify(|begun| *begun += 1);
     }
 
-    /// Waits until the cued acquire is granted. Returns `false` on a timeout.
+    /// Waits until the cued acquire is granted. Returns `false` if the wait times out.
     pub(super) async fn wait_for_grant(&self) -> bool {
         wait_until_set(&self.is_granted, self.scale.of(GRANT_TIMEOUT)).await
     }
 }
 
-/// Counts the current rivals, and tells workers when to avoid the first resource.
+/// Tracks client 0's *rivals*: the other clients that are currently using the first resource.
 ///
-/// Workers register here, so that client 0 can wait until it has the resource to itself.
+/// Workers register here, so that client 0 can wait until it has the resource to itself. They also
+/// check here whether they must avoid that resource.
 #[derive(Debug)]
 pub(super) struct Rivals {
     count: watch::Sender<usize>,
@@ -198,7 +201,7 @@ fn waits_for_grant(fault: &Fault) -> bool {
     begins_after_grant || ends_after_grant
 }
 
-/// Waits until `signal` is true. Returns `false` on a timeout.
+/// Waits until `signal` is true. Returns `false` if `max_wait` elapses first.
 async fn wait_until_set(signal: &watch::Sender<bool>, max_wait: Duration) -> bool {
     let mut receiver = signal.subscribe();
     timeout(max_wait, receiver.wait_for(|is_set| *is_set)).await.is_ok()

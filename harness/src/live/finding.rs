@@ -221,24 +221,28 @@ pub enum Blame {
     Violation,
     /// The client does not declare that it prevents this, or a correct client could look the same.
     Warning,
-    /// The scenario's faults are bound to cause this, or a stall may have caused it.
+    /// The client is not to blame. The scenario's faults are bound to cause the finding, or a stall
+    /// may have caused it.
     None,
 }
 
-/// The shortest stall that can explain a finding. Later variants are harder to excuse.
+/// How long a stall of the machine must be to explain a finding. The variants are ordered from the
+/// shortest stall to the longest.
 ///
-/// The excuse depends on the evidence, not on the harm. For example, a stall can explain why a key
-/// still exists, but not why a server reports too long a ttl for it.
+/// The variant depends on the evidence for the finding, not on its `Harm`. For example, a stall can
+/// explain why a key still exists, but not why a server reports too long a ttl for it.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Excuse {
-    /// A call has failed, perhaps by a timeout, or something came a little late.
+    /// A short stall can explain the finding: a call has failed, perhaps by timing out, or
+    /// something came a little late.
     ShortStall,
-    /// A call has hung, or a measurement was off by a large fraction of a ttl.
+    /// Only a long stall can explain the finding: a call has hung, or a measurement was off by a
+    /// large fraction of a ttl.
     LongStall,
-    /// The client has kept misbehaving for seconds.
+    /// Only a frozen machine can explain the finding: the client has kept misbehaving for seconds.
     Freeze,
-    /// No delay can cause it.
+    /// No stall can explain the finding.
     Never,
 }
 

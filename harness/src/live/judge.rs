@@ -7,8 +7,8 @@
 //! The judge is conservative: any delay that a busy machine may have caused counts in the client's
 //! favour. Clients report to the harness through a pipe, which adds a delay. So a lock counts as
 //! held only from when the harness read the grant, until [`PIPE`] before the reported end of its
-//! validity. A key counts only while the node certainly stored it. Intervals shorter than
-//! [`SHORTEST`] are ignored.
+//! validity. A key is taken to exist only while the node certainly stored it. Intervals shorter
+//! than [`SHORTEST`] are ignored.
 
 mod claims;
 mod grant;
@@ -88,8 +88,8 @@ pub fn judge(record: &Record) -> Judgement {
 
 /// Returns the findings of all rules, in order of time.
 pub(super) fn find_all(record: &ScaledRecord<'_>) -> Vec<Found> {
-    // No stall excuses a safety finding, because the safety rules use only times that no delay can
-    // have distorted.
+    // Use `Excuse::Never`: a stall cannot explain a safety finding, because the safety rules use
+    // only times that no delay can have distorted.
     let certain = |finding| Found::new(finding, Excuse::Never);
     let mut findings: Vec<_> = safety::judge(record).into_iter().map(certain).collect();
 

@@ -44,13 +44,14 @@ const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(20);
 /// The read-only script for one poll. Returns the value and `PTTL` of each key, whether the restart
 /// guard's marker matches the server's `run_id`, and whether the node is in quarantine.
 ///
-/// `KEYS` has the marker, the quarantine key, and then the watched keys. A hash or a set is
-/// returned as its joined elements, and any other type as its name. The script detects these by the
-/// error of `GET`, which `pcall` returns as a table.
+/// `KEYS` has the marker, the quarantine key, and then the watched keys. If a watched key is not a
+/// string, `GET` fails, and `pcall` returns the error as a table. The script then returns the
+/// joined elements of a hash or a set, or the name of any other type.
 ///
-/// A client with a key prefix appends the prefix to both keys of its restart guard. An adapter does
-/// not say how much of a lock's key is that prefix, so the script tries each prefix of `ARGV[1]`,
-/// which is a lock's key. The rest of `ARGV` may have a database for each watched key.
+/// If a client has a key prefix, it appends that prefix to the names of the marker and the
+/// quarantine key. Adapters do not report the prefix separately. So `ARGV[1]` is the full key of a
+/// lock, and the script tries each of its prefixes until it finds a marker. The rest of `ARGV`, if
+/// present, has the database of each watched key.
 const POLL_SCRIPT: &str = "
     local seen = {}
     for i = 3, #KEYS do
@@ -394,8 +395,8 @@ fn auth_command(url: &str) -> Option<Vec<u8>> {
 fn poll_command(databases: &[u32], keys: &[String], guard: Guard) -> Vec<u8> {
     let guard_keys = [MARKER, QUARANTINE];
     let key_count = guard_keys.len() + keys.len();
-    // Without a guard, pass an empty key. There is no marker then, so each poll would try all
-    // prefixes of the key in vain.
+    // Pass a lock's key as `ARGV[1]` only if the restart guard is on. With the guard off, no marker
+    // exists, and each poll would search all prefixes of the key in vain.
     let guarded_key = keys.first().filter(|_| guard == Guard::On).map_or("", String::as_str);
 
     let mut command = redis::cmd("EVAL");

@@ -198,7 +198,8 @@ impl Plan {
         })
     }
 
-    /// Returns the ppm of each `Rate` fault whose target satisfies `is_chosen`.
+    /// Returns the clock drift, in parts per million, of each `Rate` fault whose target satisfies
+    /// `is_chosen`.
     fn clock_rates(&self, is_chosen: impl Fn(Target) -> bool) -> impl Iterator<Item = i32> {
         let chosen = self.faults.iter().filter(move |fault| is_chosen(fault.target));
         chosen.filter_map(|fault| {

@@ -184,8 +184,8 @@ impl Process {
         if self.status.is_none() {
             self.status = self.child.try_wait().ok().flatten();
             if self.status.is_some() {
-                // Kill the process's descendants too. This is safe: while any descendant exists,
-                // the group's id is not reused.
+                // Kill the process's descendants too, by signalling its group. The process has been
+                // reaped, but the kernel does not reuse the group's id while any descendant exists.
                 let _ = kill_process_group(self.pid, Signal::KILL);
             }
         }

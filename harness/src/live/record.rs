@@ -46,7 +46,8 @@ pub struct Record {
     pub acquires: Vec<Acquire>,
     /// The intervals in which the state of a key is certain. Outside them, it is unknown.
     pub kept: Vec<Kept>,
-    /// The nodes on which a deleted key may reappear, from restored data or a delayed command.
+    /// The nodes on which a deleted key may reappear, because they restore old data or run a
+    /// delayed command.
     pub restored: Vec<usize>,
     /// The events of clients and resources, in order of time.
     pub events: Vec<Event>,

@@ -159,7 +159,7 @@ pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
     run_at(setup, plan, Scale::ONE).map(Judged::into_run)
 }
 
-/// Like `run`, but stretches all times by `scale`.
+/// Like `run`, but multiplies all times by `scale`.
 #[doc(hidden)]
 pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<Judged, RunError> {
     let untested = |why: &str| Ok(Judged::impossible(&setup.adapter.name, plan, scale, why));
@@ -213,7 +213,7 @@ pub fn simulate(system: &impl System, abilities: &[Ability], plan: &Plan) -> Res
     simulate_at(system, abilities, plan, Scale::ONE).map(Judged::into_run)
 }
 
-/// Like `simulate`, but stretches all times by `scale`.
+/// Like `simulate`, but multiplies all times by `scale`.
 #[doc(hidden)]
 pub fn simulate_at(
     system: &impl System,

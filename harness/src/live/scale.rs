@@ -1,5 +1,5 @@
-//! Stretches all times of a run: for slow machines, and for clients that support only whole
-//! seconds.
+//! Multiplies all times of a run by a factor. This is needed on slow machines, and for clients that
+//! support only whole seconds.
 //!
 //! Plans use a short ttl, such as 500 ms, so that runs are quick. A run with a ttl of 2 s instead
 //! has a `Scale` of four: its holds, timeouts and faults all take four times as long.
@@ -11,17 +11,17 @@ use super::pace::Pace;
 use super::plan::{Fault, Plan, Shape, Work};
 use crate::plan::FaultKind;
 
-/// How much a link delay may grow for each millisecond that is added to the ttl: 2 %. It applies to
-/// delays that clients must tolerate.
+/// Limits the scaling of a link delay that clients must tolerate. The delay grows by at most this
+/// many microseconds for each millisecond that is added to the ttl, which is 2 %.
 const DELAY_US_PER_TTL_MS: u32 = 20;
 /// The time that a client gets for its retry delays, after a lock has become free.
 const RETRY_ALLOWANCE: Duration = Duration::from_secs(2);
 
-/// The factor by which a run stretches the times of its plan, the waits of the harness, and the
+/// The factor by which a run multiplies the times of its plan, the waits of the harness, and the
 /// tolerances of the judge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scale {
-    /// The stretched ttl, which is the factor's numerator.
+    /// The scaled ttl, which is the factor's numerator.
     ttl_ms: u32,
     /// The default ttl, which is the factor's denominator.
     usual_ms: u32,
@@ -30,10 +30,11 @@ pub struct Scale {
 }
 
 impl Scale {
-    /// Leaves all times as they are. Only the ratio of its two ttls has a meaning.
+    /// The factor 1, which leaves all times unchanged. Its two ttls are placeholders: only their
+    /// ratio matters.
     pub const ONE: Self = Self { ttl_ms: 1, usual_ms: 1, limits: None };
 
-    /// Creates a scale that stretches the default ttl of `pace` to `ttl`. `None` leaves all times
+    /// Creates the scale that turns the default ttl of `pace` into `ttl`. `None` leaves all times
     /// unchanged.
     #[must_use]
     pub fn new(pace: Pace, ttl: Option<Duration>) -> Self {
@@ -48,7 +49,7 @@ impl Scale {
         Self { ttl_ms: limits.round_up(self.ttl_ms), limits: Some(limits), ..self }
     }
 
-    /// Returns the stretched default ttl, or `None` if the scale does not change it.
+    /// Returns the default ttl multiplied by the scale factor, or `None` if the factor is 1.
     #[must_use]
     pub fn ttl(self) -> Option<Duration> {
         if self.ttl_ms == self.usual_ms {
@@ -57,7 +58,7 @@ impl Scale {
         Some(Duration::from_millis(self.ttl_ms.into()))
     }
 
-    /// Returns the plan with all its times stretched.
+    /// Returns a copy of the plan with all its times scaled.
     #[must_use]
     pub fn plan(self, plan: &Plan) -> Plan {
         let Plan { shape, work, .. } = *plan;
@@ -86,13 +87,13 @@ impl Scale {
         Self { ttl_ms: self.ttl_ms.saturating_mul(2), ..self }
     }
 
-    /// Stretches a duration.
+    /// Multiplies a duration by the scale factor.
     pub(super) fn of(self, time: Duration) -> Duration {
         time.saturating_mul(self.ttl_ms) / self.usual_ms
     }
 
     /// Returns how long a client may take to get a free lock after the faults have ended. `plan`
-    /// has to be stretched already.
+    /// must already be scaled.
     pub(super) fn max_progress(self, plan: &Plan) -> Duration {
         // Allow two ttls: keys from the fault phase may have to expire first, and a restart guard
         // waits for a ttl.
@@ -104,7 +105,7 @@ impl Scale {
         (self.stretch(min), self.stretch(max))
     }
 
-    /// Stretches a time in any unit.
+    /// Multiplies a time, in any unit, by the scale factor.
     fn stretch(self, time: u32) -> u32 {
         let time = u64::from(time) * u64::from(self.ttl_ms) / u64::from(self.usual_ms);
         time.try_into().unwrap_or(u32::MAX)
@@ -114,11 +115,12 @@ impl Scale {
         time.saturating_mul(self.ttl_ms.into()) / i64::from(self.usual_ms)
     }
 
-    /// Stretches the delay of a link.
+    /// Scales the delay of a link. `by_us` and `shape` are the unscaled values.
     ///
-    /// Many clients have a fixed timeout. So a delay that they must tolerate grows by at most 2 %
-    /// of the increase in the ttl, which is twice the margin for drift. For example, if the ttl
-    /// goes from 500 ms to 2 s, a delay of 40 ms becomes 70 ms instead of 160 ms.
+    /// Many clients have a fixed timeout, which a fully scaled delay could exceed. So if clients
+    /// must tolerate the delay, it grows by at most 2 % of the increase in the ttl. (2 % is twice
+    /// the margin for clock drift.) For example, if the ttl goes from 500 ms to 2 s, a delay of
+    /// 40 ms becomes 70 ms instead of 160 ms.
     fn stretch_delay(self, by_us: u32, shape: Shape) -> u32 {
         // A delay that is meant to cause timeouts has to grow as much as the timeout does.
         let must_be_tolerated = shape.allows_delay(by_us);
@@ -131,7 +133,8 @@ impl Scale {
         self.stretch(by_us).min(max_us)
     }
 
-    /// Stretches the times of a fault, including a delay or a clock jump. `shape` is not stretched.
+    /// Scales the start and the duration of a fault, and the size of its delay, clock jump or clock
+    /// skew. `shape` is the plan's shape before scaling.
     fn stretch_fault(self, fault: Fault, shape: Shape) -> Fault {
         let kind = if let FaultKind::Slow { by_us } = fault.kind {
             FaultKind::Slow { by_us: self.stretch_delay(by_us, shape) }

@@ -120,7 +120,8 @@ impl Column {
         if self.library.is_empty() { &self.adapter } else { &self.library }
     }
 
-    /// Finds a cell by name, because another version of the harness has other scenarios.
+    /// Finds a scenario's cell by name rather than by index. The scorecard may come from another
+    /// version of the harness, with other scenarios.
     fn cell(&self, scenario: &Scenario) -> Option<&Cell> {
         self.cells.iter().find(|cell| cell.scenario == scenario.name)
     }
@@ -162,8 +163,8 @@ impl Cell {
         let mut headlines: Vec<&str> =
             self.confirmed_findings().map(|finding| finding.problem.as_str()).collect();
 
-        // Omit `NoMajority` beside `TwoHolders`, which implies it: two holders cannot both have a
-        // majority.
+        // If the cell has `TwoHolders`, omit `NoMajority` as redundant: two holders cannot both
+        // have a majority.
         if headlines.contains(&Harm::TwoHolders.headline()) {
             headlines.retain(|headline| *headline != Harm::NoMajority.headline());
         }
@@ -185,8 +186,9 @@ impl Cell {
 
     /// Returns how the table marks this cell.
     ///
-    /// A harmful remark marks the cell as failed, although `live` accepts it. That way,
-    /// two holders get the same symbol whether or not the client has fencing tokens.
+    /// A harmful remark, such as two holders with fencing tokens, marks the cell as failed,
+    /// although `live` accepts it. That way, two holders get the same symbol whether or not the
+    /// client has fencing tokens.
     fn status(&self) -> Status {
         if self.confirmed_findings().any(Found::is_harmful) {
             Status::Failed

@@ -15,17 +15,20 @@ pub(super) const PLACEHOLDER: &str = "***";
 /// The minimum length of a secret. Shorter values, such as `true` or `redis`, also occur in
 /// ordinary text.
 const MIN_SECRET_BYTES: usize = 8;
-/// The minimum length of a hidden fragment of a secret. Shorter fragments would match ordinary
-/// words, and longer ones would miss the 12 characters that pytest keeps before an ellipsis.
+/// The length of the fragments to search for. Any run of this many bytes from a secret is hidden.
+/// Shorter fragments would match ordinary words. Longer ones would miss the 12 characters that
+/// pytest keeps before an ellipsis.
 const FRAGMENT_BYTES: usize = 12;
 
 /// The words that mark a variable's name as a secret. The variable `PWD` matches too, but is exempt
 /// because its value is a path.
 const SECRET_WORDS: [&str; 8] = ["AUTH", "DBPASS", "KEY", "KEYS", "PASS", "PW", "PWD", "SSHPASS"];
-/// These words also mark a secret at the end of a word, as in `PGPASSWORD`, and in the plural.
+/// Suffixes that mark a variable's name as a secret. Unlike `SECRET_WORDS`, they also match at the
+/// end of a longer word, as in `PGPASSWORD`, and in the plural.
 const SECRET_SUFFIXES: [&str; 8] =
     ["APIKEY", "CREDENTIAL", "PASSPHRASE", "PASSWD", "PASSWORD", "SECRET", "SECRETKEY", "TOKEN"];
-/// The last words of settings that only describe a secret, such as `TOKEN_FILE`.
+/// If a variable's name ends in one of these words, as in `TOKEN_FILE`, its value is a setting and
+/// not the secret itself.
 const SETTING_WORDS: [&str; 10] =
     ["DIR", "FILE", "HOST", "MODE", "NAME", "PATH", "PORT", "PREFIX", "TIMEOUT", "TTL"];
 /// Name endings in which `KEY` does not mean a secret. Reports have to be able to name the keys of
@@ -120,7 +123,8 @@ fn is_secret_name(name: &str) -> bool {
 
     let is_setting = words.last().is_some_and(|last| SETTING_WORDS.contains(last));
     let is_public_key = PUBLIC_KEYS.iter().any(|ending| name.ends_with(ending));
-    // `AUTH_URL` and `TOKEN_URL` name a service, whereas `SECRET_URL` says that it is a secret.
+    // Don't hide the value of `AUTH_URL` or `TOKEN_URL`, which is the address of a service. A name
+    // with `SECRET`, such as `SECRET_URL`, still marks a secret.
     let is_address = words.last() == Some(&"URL") && !name.contains("SECRET");
     if is_setting || is_public_key || is_address {
         return false;

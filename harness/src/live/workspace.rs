@@ -101,7 +101,8 @@ impl Workspace {
     fn create() -> io::Result<Self> {
         let folder = TempDir::with_prefix(FOLDER_PREFIX)?;
 
-        // Lock the file before renaming it, or the workspace would look abandoned for a moment.
+        // Create and lock the owner file under a temporary name, and only then rename it. An
+        // unlocked `OWNER_FILE` would make the workspace look abandoned for a moment.
         let unlocked = folder.path().join("unlocked");
         let owner = File::create(&unlocked)?;
         owner.try_lock()?;
@@ -196,8 +197,9 @@ fn abandoned_folders(parent: &Path) -> Vec<PathBuf> {
 /// Returns `true` if the folder's `OWNER_FILE` exists and no process has locked it.
 fn is_unlocked(folder: &Path) -> bool {
     let path = folder.join(OWNER_FILE);
-    // Without the file, the workspace is being created or removed. Accept only a regular file,
-    // because opening a FIFO that another user left there would block forever.
+    // Return `false` if the file is missing, because the workspace is then being created or
+    // removed. Also return `false` if it is not a regular file: opening a FIFO that another user
+    // left there would block forever.
     if !fs::symlink_metadata(&path).is_ok_and(|file| file.is_file()) {
         return false;
     }

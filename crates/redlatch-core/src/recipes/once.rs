@@ -91,8 +91,8 @@ pub fn lock_ttl(
 /// Returns the winner's configuration, given a `config` whose ttl is `keep`. The winner's keys get
 /// an extra lifetime of one claim.
 ///
-/// Without it, the keys would look like a claim in their last seconds. Other replicas would wait
-/// for them to expire, and run the job again.
+/// Without that extra lifetime, the winner's keys would look like a claim in their last seconds.
+/// Other replicas would wait for them to expire, and run the job again.
 #[must_use]
 pub fn winner(config: Config) -> Config {
     config.with_surplus((claim_nanos(nanos(config.ttl().as_duration())) / 1_000_000) as u32)

@@ -219,7 +219,7 @@ const fn token_len(code: &[u8]) -> usize {
 }
 
 /// Returns `true` if a space is needed between a token that ends in `last` and one that begins with
-/// `next`. Without it, Lua would misread the two tokens, as in `1..2` or `a--1`.
+/// `next`. Lua would misread the two tokens if they were joined, as in `1..2` or `a--1`.
 const fn would_merge(last: u8, next: u8) -> bool {
     is_of_word(last) && is_of_word(next)
         || matches!((last, next), (b'0'..=b'9' | b'.', b'.') | (b'-', b'-'))

@@ -362,8 +362,8 @@ impl<'a> Wire<'a> {
         })
     }
 
-    /// Encodes a query for up to 100 waiters in the queue of the first key. Returns `None` if the
-    /// lock has no queue.
+    /// Encodes a query for up to 100 waiters in the lock's queue. For a lock on several resources,
+    /// it reads the first resource's queue. Returns `None` if the lock has no queue.
     ///
     /// The reply lists the waiters' nonces in hex: listeners first, then pollers. A poller's nonce
     /// has the prefix `.`.

@@ -111,9 +111,9 @@ struct Node {
     /// A node that accepts a command promises to keep the key until some time (R1). This is an
     /// upper bound on that time: it counts every acceptance that the node has ever sent.
     promised_at_most: u64,
-    /// A lower bound on the time until which the node has promised to keep the key. It counts only
-    /// the replies that the lock must count. Before the grant, that is only the node's first
-    /// acceptance or rejection (R7).
+    /// A lower bound on the time until which the node has promised to keep the key. It is based
+    /// only on the replies that the lock may not ignore. Before the grant, the lock may ignore all
+    /// but the node's first acceptance or rejection (R7).
     promised_at_least: u64,
     /// When the node rejected an extension. Its acceptances of commands that were sent before this
     /// time no longer count as promises (R10).
@@ -408,9 +408,10 @@ impl Oracle {
                 }
                 let leaves = self.tokens.iter().any(|history| undoes(&token, &history.token));
                 let Some(history) = self.of(&token) else {
-                    // The token has never been used in an acquire. Allow that only in a release
-                    // that leaves the queue: a queued waiter can abandon its next attempt before
-                    // that attempt begins.
+                    // No acquire has used this token. That is valid in one case: a queued waiter
+                    // abandons its call between two attempts, and leaves the queue by releasing the
+                    // token of the attempt that never began. Such a release has the nonce of an
+                    // earlier attempt (`leaves`), and no queue position.
                     ensure!(leaves && position.is_none(), "{command:?} has a token from nowhere");
                     return Ok(());
                 };

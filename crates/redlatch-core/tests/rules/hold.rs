@@ -24,8 +24,9 @@ fn missed() -> (Rig, Vec<Command>) {
     (rig, round)
 }
 
-/// R1: an acceptance that arrives after the grant still counts as that node's promise to keep the
-/// key. A later extension can build on that promise.
+/// R1: by accepting a command, a node promises to keep the key for some time. The lock records that
+/// promise even if the acceptance arrives after the grant, and uses it to compute the validity
+/// during a later extension.
 #[test]
 fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     let mut rig = Rig::acquiring(config(3));

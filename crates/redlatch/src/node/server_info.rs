@@ -281,8 +281,9 @@ async fn query_section(channel: &dyn Channel, name: &str) -> Result<Section, Nod
             Ok(Section::Texts(texts.collect()))
         }
         Ok(info) => Ok(Section::Texts(vec![(String::new(), text(info))])),
-        // Fail only on a broken connection or `NOAUTH`, not on a timeout: a cluster connection that
-        // the application supplied is still usable while one shard hangs.
+        // Fail only if the connection is broken or the reply is `NOAUTH`. Don't fail if the command
+        // timed out: a cluster connection that the application supplied is still usable while one
+        // shard hangs.
         Err(error) if error.is_unrecoverable_error() || error.code() == Some("NOAUTH") => {
             Err(error.into())
         }

@@ -36,8 +36,9 @@ impl Node {
         channel: &str,
         on_message: impl Fn(&[u8]) + Send + Sync + 'static,
     ) -> Result<Listening, NodeError> {
-        // Also subscribe to the older channel, on which clients of commit c9ff9eb notify. Each
-        // channel gets a separate command, because the user may lack the ACL permission for either.
+        // Also subscribe to the legacy channel, on which old clients (commit c9ff9eb) send their
+        // notifications. Each channel gets a separate command, because the user may lack the ACL
+        // permission for either.
         let channels = [channel, &channel.replace(NOTIFY_CHANNEL, CALL_CHANNEL)];
         self.within_connect_timeout(async {
             match (connection.channel.subscriber(), &connection.server) {

@@ -18,8 +18,8 @@ pub(super) fn end_of(output: &str) -> String {
 /// Condenses a multi-line error into one line: the error's first line, followed by the end of the
 /// program output that the error quotes.
 ///
-/// Indented lines are dropped, unless there are no others. Most languages indent the frames of a
-/// stack trace, but not its message.
+/// Indented lines are dropped, unless there are no others. This keeps an exception's message and
+/// removes its stack trace, because most languages indent only the stack frames.
 pub(super) fn gist(error: &str) -> String {
     let mut lines = error.lines().filter(|line| !line.trim().is_empty());
     let first = lines.next().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Passes each finished run to the terminal and to the reports, and decides the exit code.
 //!
 //! A command calls `register`, then `run_and_report`, and finally `finish`. With a baseline, only
-//! new failures count: see `needs_confirmation`.
+//! failures that the baseline lacks can fail the command: see `needs_confirmation`.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -132,8 +132,8 @@ impl<'a> Reporter<'a> {
 
         for original in unconfirmed {
             let run = confirm(&self.baseline, runner, original)?;
-            // Remove this run's interim result. It is the oldest one, because `report_unconfirmed`
-            // added the results in the order of `unconfirmed`.
+            // Remove the provisional JUnit entry that `report_unconfirmed` added for this run. Runs
+            // are confirmed in the order in which they failed, so it is the oldest entry.
             self.results.remove_oldest_unconfirmed();
             on_verdict(self, run);
         }
@@ -174,8 +174,8 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Prints a new failure, and lists it in the JUnit report until its reruns confirm or excuse
-    /// it.
+    /// Prints a failure that is not in the baseline, and adds a provisional entry to the JUnit
+    /// report. The entry stays until reruns have shown whether the failure repeats.
     fn report_unconfirmed(&mut self, run: &FinishedRun) {
         self.console.print_unconfirmed(run);
         self.results.add_unconfirmed(run);
@@ -202,8 +202,8 @@ impl<'a> Reporter<'a> {
         };
         let files = self.defer_error(written)?;
 
-        // Overwrite the folder's JUnit file. It was just written with the verdict of `case`, which
-        // ignores the baseline.
+        // Overwrite the JUnit file in the run's folder. It was just written with the verdict of
+        // `case`, which does not take the baseline into account.
         let suite = self.results.suite_of_run(run, &files);
         self.defer_error(write(&files.junit, &junit(&suite)));
         Some(files)
@@ -346,8 +346,8 @@ pub(super) struct Results {
     /// The finished runs as the JUnit report shows them, with the output of the runs that did not
     /// pass.
     detailed: Vec<TestCase>,
-    /// The new failures that are waiting for their reruns, the oldest first. Each counts only if it
-    /// happens again, so its run is still pending.
+    /// The provisional test cases of failures that are not in the baseline, the oldest first. Their
+    /// runs stay pending until reruns have shown whether the failures repeat.
     unconfirmed: VecDeque<TestCase>,
     /// An extra test case for each run that did not fail, although a lock had two holders.
     overlaps: Vec<TestCase>,
@@ -446,7 +446,8 @@ impl Results {
         };
 
         let mut case = TestCase::of(record, files);
-        // Replace the verdict from `record`, which does not take excused failures into account.
+        // Replace the verdict from `record`, which still includes failures that the baseline
+        // accepts or that did not repeat.
         case.told = run.result_with_output();
         if self.subcommand == "live" {
             // Name the case after its scenario. CI tracks a test by its name, and the default name
@@ -484,7 +485,8 @@ fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun) -> Finish
     }
 
     run.failures.retain(|name| !baseline.accepts(&scenario, name));
-    // Call `baseline_names` again: unlike `names`, the result no longer has the accepted failures.
+    // Tell the user which entries the baseline lacks. Call `baseline_names` again for that, because
+    // `names` still includes the accepted failures.
     let missing_entries: Vec<_> =
         run.baseline_names().iter().map(|name| format!("`{scenario}: {name}`")).collect();
     run.lines.push(format!("the baseline does not have {}", missing_entries.join(", ")));
@@ -494,8 +496,8 @@ fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun) -> Finish
 /// Returns whether a run needs reruns. Its accepted failures must already have been removed.
 ///
 /// Most libraries have failures that are intermittent, so no baseline lists them all. A new failure
-/// therefore counts only if reruns with other seeds *confirm* it. The exception is a *critical*
-/// failure, such as two holders, which counts immediately.
+/// therefore fails the command only if reruns with other seeds fail too, which *confirms* it. A
+/// *critical* failure, such as two holders, needs no confirmation.
 ///
 /// An inconclusive run is treated like a failure named `unknown`. A run's `baseline_names` include
 /// that name, whereas its `failures` do not.
@@ -531,7 +533,7 @@ fn confirm(
         return Ok(runs.swap_remove(index));
     }
 
-    // A rerun has passed, so the original failure does not count.
+    // At least one rerun has passed, so report the original run as skipped instead of failed.
     let original = runs.swap_remove(ORIGINAL);
     let names = original.baseline_names().join(", ");
     let why = format!("not in the baseline, but it did not happen three times in a row: {names}");
@@ -579,7 +581,8 @@ impl Console {
         }
     }
 
-    /// Announces a new failure that counts only if it happens again.
+    /// Prints that a run had a failure which is not in the baseline, and which still has to be
+    /// confirmed by reruns.
     fn print_unconfirmed(&self, run: &FinishedRun) {
         let scenario = &run.plan.scenario;
         let names = run.baseline_names().join(", ");

@@ -45,7 +45,7 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
         let Some(finding) = judge_key(record, &joined) else { continue };
         let is_new = reported.insert((finding.problem, finding.client));
         if is_new {
-            // A short stall can excuse this finding: it can delay the command that sets a key, or
+            // A short stall can explain this finding: it can delay the command that sets a key, or
             // make a deletion time out.
             findings.push(Found::new(finding, Excuse::ShortStall));
         }
@@ -81,8 +81,8 @@ fn judge_key(record: &ScaledRecord<'_>, kept: &Kept) -> Option<Finding> {
 /// |---- fine -----|-------- `KeyLeft` -------|---- `KeyBeyondTtl` ---->
 /// ```
 ///
-/// A run on a slow machine stretches all its times. The times in the record are already stretched,
-/// and `scale.of` does the same for the constants.
+/// On a slow machine, all times of a run are multiplied by its scale. The times in the record
+/// already include that factor, and `scale.of` applies it to the constants.
 fn judge_lock_key(
     record: &ScaledRecord<'_>,
     kept: &Kept,
@@ -164,11 +164,11 @@ impl LockKey<'_> {
         deadline + self.record.suspended_time(self.acquire.client, start..deadline)
     }
 
-    /// Returns `true` if the client is excused from deleting the key.
+    /// Returns `true` if the client need not delete the key, and may let it expire instead.
     fn may_be_left_to_expire(&self) -> bool {
         // A fault such as a restart with old data can bring back a key that the client did delete.
         let may_have_reappeared = self.record.restored.contains(&self.node);
-        // Excuse a key that a delayed command set more than a ttl after the client was done. A
+        // Tolerate a key that a delayed command set more than a ttl after the client was done. A
         // client need not keep cleaning up for that long.
         let appeared_after_ttl = self.first_seen_at > self.completion.at + self.record.ttl;
 

@@ -21,7 +21,8 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     }
 
     progress::judge(record, findings);
-    // No stall excuses an unclear error: a stall causes timeouts, and a timeout is a clear error.
+    // A stall cannot explain an unclear error: a stall causes timeouts, and a timeout is a clear
+    // error.
     findings.extend(find_unclear_error(record).map(|it| Found::new(it, Excuse::Never)));
     findings.extend(find_blocked_call(record).map(|it| Found::new(it, Excuse::LongStall)));
 }
@@ -118,8 +119,8 @@ fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) -> Option<Fou
     if classify_report(record, acquire.client, hold) == LossReport::LateOrMissing {
         return Some(Found::new(late_report(record, acquire, hold), Excuse::ShortStall));
     }
-    // No stall excuses a false report: such a report comes too early, and a stall can only delay
-    // it.
+    // A stall cannot explain a false report of a loss: such a report comes too early, and a stall
+    // can only delay it.
     find_false_report(record, acquire, hold).map(|it| Found::new(it, Excuse::Never))
 }
 
@@ -431,7 +432,8 @@ mod tests {
     use crate::live::adapter::FailureKind;
     use crate::live::record::{Extension, Hold};
 
-    /// Returns whether a stall has excused a finding, and the number of findings.
+    /// Returns whether a finding was dropped because a stall can explain it, and the number of
+    /// remaining findings.
     fn verdict(record: &Record, scale: Scale) -> (bool, usize) {
         let record = &ScaledRecord::new(record, scale);
         let found: Vec<_> = find_all(record).into_iter().map(|it| it.finding).collect();

@@ -24,7 +24,7 @@ const FAILURES_PER_VAIN_WAIT: usize = 3;
 
 /// Adds the findings of the progress rules to `findings`.
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
-    // A short stall can excuse all of these findings, because stalls can make any call time out,
+    // A short stall can explain any of these findings, because stalls can make any call time out,
     // however often it is repeated.
     let found = |finding| Found::new(finding, Excuse::ShortStall);
     findings.extend(record.demands.iter().filter_map(find_failed_recovery).map(found));

@@ -72,8 +72,8 @@ fn was_expired(record: &ScaledRecord<'_>, client: usize, grant: Grant) -> bool {
     // have run out only after the library returned.
     let took_whole_ttl = majority_at >= grant.requested_at + record.ttl;
 
-    // Excuse the client if it was paused, or the machine stalled, for long after the majority's
-    // reply. The validity may have run out in that time.
+    // Don't blame the client if it was paused, or the machine stalled, for long after the
+    // majority's reply. The validity may have run out in that time.
     let long_suspension = record.ttl / 4;
     let suspension = record.suspended_time(client, majority_at..grant.reported_at);
 

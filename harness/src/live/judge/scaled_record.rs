@@ -13,7 +13,7 @@ use crate::live::scale::Scale;
 /// A record, and the scale of the tolerances that apply to it.
 pub(in crate::live) struct ScaledRecord<'a> {
     record: &'a Record,
-    /// The factor by which the run stretched its times, for example on a slow machine.
+    /// The factor by which the run multiplied its times, for example on a slow machine.
     pub(super) scale: Scale,
     /// Whether the keys show which client owns them.
     pub(in crate::live) knows_owners: bool,

@@ -33,8 +33,9 @@ const MIN_LAPSE_PERMILLE: u16 = 100;
 
 /// How long the lock has to have been free before the acquire that the faults target.
 ///
-/// The nodes write to disk at the last whole millisecond before the acquire. If they saved an
-/// earlier holder's key, a crash would restore that key, and no rival could take the lock.
+/// The simulated nodes write to disk at the last whole millisecond before that acquire. If an
+/// earlier holder's key still existed then, a crash would restore it from disk, and no rival could
+/// take the lock.
 const MIN_FREE_US: u64 = 1_000;
 
 const NANOS_PER_MICRO: u64 = 1_000;
@@ -73,8 +74,8 @@ impl Plan {
 
     /// Returns the plan of the trial run, whose faults come too late to disturb it.
     ///
-    /// The faults cannot be left out: their mere presence changes how simulated clients wait, and
-    /// the trial has to match the final run.
+    /// The faults cannot simply be left out. Simulated clients wait differently if the plan has any
+    /// fault, and the trial run has to match the final run up to its first fault.
     fn trial_plan(&self, abilities: &[Ability]) -> Result<sim::Plan, PlanError> {
         let latest_start_us = micros(MAX_SEARCH_MS) - self.length_after_cue_us();
 
@@ -146,11 +147,10 @@ impl Plan {
         let can_extend = abilities.contains(&Ability::Extend);
 
         sim::Work {
-            // Let pauses last as long as holds, because the trial run needs a lock that is free at
-            // times.
+            // Allow the pauses between locks to be as long as the holds. `find_cues` looks for an
+            // acquire of a lock that is free, so the lock must not always be held.
             think_ms: max_rest_ms.max(max_hold_ms),
-            // Let some locks be held until they expire, because the trial run needs such a lock
-            // too.
+            // Let some locks be held until they expire, because `find_cues` looks for such a lock.
             lapse_permille: self.work.lapse_permille.max(MIN_LAPSE_PERMILLE),
             hold_ms: max_hold_ms,
             extend_permille: if can_extend { self.work.extend_permille } else { 0 },
@@ -300,8 +300,8 @@ impl CueSearch {
         None
     }
 
-    /// Replaces the candidate with the acquire that begins now. That also discards a lock that was
-    /// released before it expired.
+    /// Makes the acquire that begins now the candidate. This discards the previous candidate, such
+    /// as a lock that was released before it expired.
     fn on_acquire(&mut self, now_us: u64) {
         let was_free = self.free_since_us.is_some_and(|since| since + MIN_FREE_US < now_us);
         self.candidate = if was_free {
@@ -317,12 +317,14 @@ impl CueSearch {
         let acquire_us = match self.candidate {
             Candidate::Unsuitable => return,
             Candidate::Acquiring { acquire_us } => acquire_us,
-            // A holder may read several times. The last read counts.
+            // A holder may read several times. Keep the time of its acquire, and move `granted_us`
+            // to the latest read.
             Candidate::Holding(cues) => cues.acquire_us,
         };
 
-        // Put the `Granted` cue at least `ACQUIRE_US` after the acquire, so that the faults that
-        // target the holder begin only when the faults that target the acquire have ended.
+        // Put the `Granted` cue at least `ACQUIRE_US` after the acquire. Faults that target the
+        // acquire last that long, and must have ended before the faults that target the holder
+        // begin.
         let granted_us = now_us.max(acquire_us + ACQUIRE_US);
         self.candidate = Candidate::Holding(CueTimes { acquire_us, granted_us });
     }
@@ -344,8 +346,9 @@ fn translate_fault(fault: &Fault, trigger_us: u64) -> sim::Fault {
 
 fn simulated_kind(fault: &Fault) -> FaultKind {
     match (fault.kind, fault.target) {
-        // A proxy would hold a command back until the fault ends. If it also resets the connection,
-        // later commands can overtake the held command.
+        // On real servers, the proxy holds a command back until the fault ends, so simulate a delay
+        // of that length. If the proxy also resets the connection, later commands can overtake the
+        // held one, which is `Reorder`.
         (FaultKind::HoldRequest { reset }, _) => {
             let by_us = micros(fault.for_ms).try_into().unwrap_or(u32::MAX);
             if reset { FaultKind::Reorder { by_us } } else { FaultKind::Slow { by_us } }
@@ -353,9 +356,9 @@ fn simulated_kind(fault: &Fault) -> FaultKind {
         (FaultKind::DropReply | FaultKind::ResetReply, _) => {
             FaultKind::Cut { direction: Direction::Replies }
         }
-        // Cut off a single client with `Cut`: in the simulator, `Refuse` makes a node reply to the
-        // commands of all clients with errors. That is also why, in the next arm, `Refuse` can
-        // stand in for a node that grants no lock.
+        // In the simulator, `Refuse` makes a node reply with errors to all clients. It therefore
+        // cannot cut off a single client, so use `Cut` for that. It does suit the next arm, in
+        // which a node grants no lock to any client.
         (FaultKind::Refuse, Target::Client(_) | Target::Link(..)) => {
             FaultKind::Cut { direction: Direction::Both }
         }

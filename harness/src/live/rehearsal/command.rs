@@ -313,8 +313,8 @@ impl FinishedRun<'_> {
     /// Returns the time from which a lock may have been destroyed, so that two holders no longer
     /// prove a bug. Returns `None` if no fault that can destroy a lock was injected.
     fn overlaps_excused_since(&self, log: &Log) -> Option<Duration> {
-        // Excuse all overlaps if the log is incomplete: it may lack a command that deleted a lock,
-        // at any time.
+        // If the log is incomplete, don't blame the lock for any overlap. The missing commands may
+        // have deleted a lock at any time since the start.
         if log.missed > 0 {
             return Some(Duration::ZERO);
         }

@@ -153,8 +153,9 @@ impl Rehearsal {
         })
     }
 
-    /// Waits until the first node has the first key from `with_keys`, and returns that key. Returns
-    /// `None` if no key was given, or it does not appear within `SLOW_NODE_TIMEOUT`.
+    /// Takes the first of the keys that were passed to `with_keys`, waits until node 0 has it, and
+    /// returns it. Returns `None` if no key was given, or it does not appear within
+    /// `SLOW_NODE_TIMEOUT`.
     ///
     /// The wait is needed because a grant takes only a majority, so the first node may store the
     /// key a little later.

@@ -32,7 +32,7 @@ const KEYLESS_COMMANDS: [&str; 11] = [
     "UNSUBSCRIBE",
 ];
 
-/// The effect of a command on its first key.
+/// The effect of a command on its key, or on the first of its keys if it has several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// Writes the key only if it is free.

@@ -135,8 +135,9 @@ impl<'a> Holders<'a> {
 
     /// Returns the first overlap that proves a bug in the lock, or else the first of any kind.
     ///
-    /// An overlap that begins at or after `excused_since` is blamed on a fault, which may have
-    /// destroyed the lock. `None` means that no fault excuses an overlap.
+    /// `excused_since` is the time from which a fault may have destroyed the lock. An overlap that
+    /// begins at or after that time is blamed on the fault. With `None`, every overlap is blamed on
+    /// the lock.
     pub(super) fn find_overlap(
         &self,
         keys: &[String],

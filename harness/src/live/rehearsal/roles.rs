@@ -221,8 +221,8 @@ impl Roles {
             return false;
         }
 
-        // A script that also has other keys, such as a counter of grants, counts only if it takes
-        // or removes a key.
+        // A script may also have keys that are not locks, such as a counter of grants. Treat such a
+        // script as a lock command only if it takes or removes a key.
         let writes_only_locks = lock_count == keys.len() && !is_reading(command);
         writes_only_locks || matches!(Role::of(command, &self.scripts), Role::Takes | Role::Removes)
     }

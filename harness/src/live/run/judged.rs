@@ -18,7 +18,7 @@ use crate::report::{Case, Shape};
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Judged {
-    /// The plan as it was given, before `scale` stretched it.
+    /// The plan as it was given, before its times were multiplied by `scale`.
     pub plan: Plan,
     pub scale: Scale,
     pub hello: Hello,

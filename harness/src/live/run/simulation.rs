@@ -23,7 +23,7 @@ use crate::system::System;
 /// The simulated time between two polls of the nodes, in nanoseconds.
 const POLL_INTERVAL_NS: usize = 1_000_000;
 
-/// Simulates `plan`, whose times `scale` has already stretched, and returns its record.
+/// Simulates `plan` and returns its record. The plan's times must already be multiplied by `scale`.
 pub(super) fn play(
     system: &impl System,
     abilities: &[Ability],

@@ -42,8 +42,8 @@ use crate::live::traffic::Traffic;
 use crate::live::workload::{Order, Output, Shared, Worker};
 use crate::plan::FaultKind;
 
-/// The longest timeout for starting a client. On a slow machine, `MAX_START` is stretched up to
-/// this value.
+/// The longest timeout for starting a client. On a slow machine, `MAX_START` is multiplied by the
+/// run's scale, but capped at this value.
 pub(super) const MAX_SLOW_START: Duration = MAX_START.saturating_mul(4);
 
 /// How long `spawn_clients_partitioned` waits for the clients before it heals the partition.
@@ -61,7 +61,8 @@ pub(super) struct Stage<'a> {
     scenario: &'a Scenario,
     setup: &'a Setup,
     plan: Arc<Plan>,
-    /// The factor by which times are stretched on a slow machine. `plan` is already stretched.
+    /// The factor by which times are multiplied on a slow machine. The times in `plan` already
+    /// include it.
     scale: Scale,
     nodes: Vec<Arc<dyn Node>>,
     network: Arc<Network>,
@@ -439,14 +440,15 @@ impl<'a> Stage<'a> {
         let proxy_stalls = observers.proxy_pulse.stop();
 
         let mut record = Record {
-            // The judge excuses only the stalls of the harness itself.
+            // Record the stalls of the harness itself, but not `proxy_stalls`: the judge makes
+            // allowance only for the former.
             stalls: harness_stalls.clone(),
             demands: workload.demands,
             ..self.read_calls(events, workload.fault_phase, hello)
         };
-        // Don't require grants during the faults if even a correct client may have got none. That
-        // is so if the warm-up failed, perhaps because the machine is busy. It is also so if
-        // `scale` has stretched a link's delay, which may now exceed a client's fixed timeout.
+        // Don't require grants during the faults if even a correct client may have got none. There
+        // are two such cases. The warm-up may have failed, perhaps because the machine is busy. Or
+        // `scale` has lengthened a link's delay, which may now exceed a client's fixed timeout.
         if workload.warm_up_error.is_some() || self.has_stretched_delay() {
             record.waive_progress();
         }
@@ -491,8 +493,8 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Returns `true` if a link is slower than planned, because all times were stretched for a slow
-    /// machine.
+    /// Returns `true` if a link's delay is longer than planned, because all times were scaled up
+    /// for a slow machine.
     fn has_stretched_delay(&self) -> bool {
         // `Scale::ttl` returns `Some` only if the scale changes the default ttl.
         let is_stretched = self.scale.ttl().is_some();

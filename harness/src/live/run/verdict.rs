@@ -33,7 +33,7 @@ pub(super) struct FinishedRun<'a> {
     pub(super) scenario: &'a Scenario,
     /// The plan as it was given, which the report includes for a replay.
     pub(super) original_plan: &'a Plan,
-    /// The plan as it was carried out, with its times stretched by `scale`.
+    /// The plan as it was carried out, with its times multiplied by `scale`.
     pub(super) plan: &'a Plan,
     pub(super) scale: Scale,
     pub(super) record: &'a Record,
@@ -115,8 +115,8 @@ impl FinishedRun<'_> {
             explain(found, self);
         }
 
-        // Add the trials' findings without `blame_for` and `explain`: no fault excuses them, and
-        // they already have an explanation.
+        // Add the trials' findings as they are. They need no `blame_for`, because no fault of the
+        // plan can justify them, and no `explain`, because they already have an explanation.
         for mut found in self.context.trial_findings.iter().cloned() {
             found.finding.at = self.record.ended;
             findings.push(found);

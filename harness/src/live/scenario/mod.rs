@@ -240,7 +240,8 @@ impl Scenario {
     /// Returns the guarantees that a client with these abilities has to keep.
     #[must_use]
     pub fn promised(&self, abilities: &[Cap]) -> Invariants {
-        // No fault excuses a client that stays stuck, hangs, or grants an expired lock (`Api`).
+        // These invariants apply under every fault: a client must not stay stuck, hang, or grant an
+        // expired lock (`Api`).
         let always = Invariants::NONE
             .with(Invariant::Progress)
             .with(Invariant::Termination)

@@ -127,8 +127,11 @@ fn reply_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
     times
 }
 
-/// Returns `true` if `command` has the same name, script or key, and number of arguments as
-/// `first`. Later arguments are not compared, because they may contain a time that changes.
+/// Returns `true` if `command` looks like a retry of `first`.
+///
+/// Both must have the same number of arguments, the same command name, and the same first argument,
+/// which is a script or a key. The other arguments are not compared, because they may contain a
+/// time that changes with each retry.
 fn is_retry_of(command: &Command, first: &Command) -> bool {
     let (arguments, earlier) = (command.args(), first.args());
     arguments.len() == earlier.len() && arguments.get(..2) == earlier.get(..2)

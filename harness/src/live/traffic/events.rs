@@ -59,7 +59,8 @@ impl Traffic<'_> {
             let Some(content) = self.content(sighting) else { continue };
             let process = Process::Node(history_index(node));
 
-            // Redlatch keeps a node from voting for a while if a restart may have lost its keys.
+            // `Withheld` means that Redlatch's restart guard keeps the node from voting, because a
+            // restart may have lost its keys. Show this interval as a quarantine.
             if content == Content::Withheld {
                 let until = nanos(during.end.min(run_end));
                 events.push(event(during.start, process, What::Quarantined { until }));

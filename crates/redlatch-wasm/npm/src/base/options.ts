@@ -51,10 +51,12 @@ export interface LockOptions {
      */
     readonly wait?: number;
     /**
-     * The maximum number of attempts within `wait`. By default, nodes behind HTTP get about 40
-     * requests in all, which is 6 attempts with three nodes. If `wait` is longer than half a
-     * minute, there is an attempt every 5 s. Except over REST in a Worker, a wait of over 10 s gets
-     * more requests.
+     * The maximum number of attempts within `wait`.
+     *
+     * With nodes behind HTTP, the default follows from the call's request budget. That budget is
+     * about 40 requests to all nodes together, which allows 6 attempts with three nodes. It grows
+     * if `wait` is longer than 10 s, except in a Worker that uses REST. If `wait` is longer than
+     * half a minute, the call makes an attempt every 5 s in any case.
      */
     readonly maxAttempts?: number;
     /**

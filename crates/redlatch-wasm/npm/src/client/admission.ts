@@ -5,9 +5,9 @@
 // - The *line* is a local queue of the client's calls for the same lock. Only its head contacts the
 //   nodes. Readers, calls that do not wait or have `maxAttempts`, and calls in Workers skip it.
 //
-// The time that a call waits for a slot normally does not count against its `wait`. It counts only
-// during an outage, that is, while too few nodes reply. In this file, `outage` is the part that
-// counts, in ms.
+// The time that a call waits for a slot normally is not deducted from its `wait`. The exception
+// is time during an outage, that is, while too few nodes reply. In this file, `outage` is the time
+// to deduct, in ms.
 import { ignore } from "../base/abort.js";
 import { Lane, OVERLOADED, Setting, WAIT } from "../base/constants.js";
 import { OverloadedError, type Vote, quoted } from "../base/error.js";

@@ -35,7 +35,7 @@ export class Scripts {
     readonly keys: Keys<string>;
     /** The last fence of each lock. */
     readonly #fences: Keys<Fence>;
-    /** The tokens of each lock's readers. They count only while the lock's key holds `READERS`. */
+    /** The tokens of each lock's readers. Ignored unless the lock's key holds `READERS`. */
     readonly #readers = new Map<string, Keys<true>>();
     /**
      * For each lock, the nonces of the writers that are waiting for its readers to finish. While a

@@ -37,7 +37,8 @@ export function bunRedis(
         timeoutHint: PING_HINT,
         send: withHealth(
             // Bun's code for a lost connection: see "Error Handling" in `docs/runtime/redis.mdx` of
-            // bun-types 1.4. Without it, a release would not survive a reconnect.
+            // bun-types 1.4. If this code were not recognized, a release would not survive a
+            // reconnect.
             ({ code }) => code === "ERR_REDIS_CONNECTION_CLOSED",
             ([command = "", ...args]) =>
                 client.send(command, args).catch(rethrowWithAdvice) as Promise<Reply>,

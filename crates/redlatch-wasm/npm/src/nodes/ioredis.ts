@@ -262,8 +262,8 @@ function ioredisAddress(client: object, options: Options): string | undefined {
     const { host, path, db, sentinels, name, Connector } = options;
     if (sentinels) return addressOf(sentinels, db, name);
 
-    // A cluster of ioredis 5.11 has its servers only in this private field (`cluster/index.js`).
-    // Without it, the node would have no `address`.
+    // Read the private field `startupNodes`, so that a cluster's node gets an `address`. A cluster
+    // of ioredis 5.11 has its servers only there (`cluster/index.js`).
     const { startupNodes } = client as { startupNodes?: Server[] };
     const hasAddress = (host || path) && !Connector;
     return addressOf(startupNodes ?? (hasAddress ? [options] : undefined), db);

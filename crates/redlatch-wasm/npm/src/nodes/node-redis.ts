@@ -103,7 +103,8 @@ function sendCommand(client: any, args: string[], abortSignal: Signal): Promise<
     // its acquire.
     const options = { abortSignal, typeMapping: {}, asap: false };
 
-    // A cluster needs the first key. Cluster and Sentinel clients both need a read-only flag.
+    // A cluster client takes the command's first key as an extra argument, to route the command.
+    // Cluster and Sentinel clients both take a read-only flag.
     if ("masters" in client) return client.sendCommand(firstKey(args), false, args, options);
     // A client that is leased from a Sentinel client can be recognized only by `_execute`.
     if ("getSentinelNode" in client || "_execute" in client) {

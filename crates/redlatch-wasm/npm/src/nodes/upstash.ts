@@ -33,10 +33,10 @@ export interface UpstashOptions extends HttpOptions {
      */
     readonly batch?: boolean;
     /**
-     * Whether scripts for Upstash have the flag `allow-key-locking`. Default: true. Without it,
-     * Upstash locks the whole database while a script runs. Turn it off if Upstash refuses a
-     * command of the scripts under that flag, such as `TIME`, or refuses releases when the database
-     * is full. Only hosts of `upstash.io` get the flag.
+     * Whether scripts for Upstash have the flag `allow-key-locking`. Default: true. Without the
+     * flag, Upstash locks the whole database while a script runs. Turn this option off if Upstash
+     * refuses a command of the scripts under that flag, such as `TIME`, or refuses releases when
+     * the database is full. Only hosts of `upstash.io` get the flag.
      */
     readonly keyLocking?: boolean;
 }

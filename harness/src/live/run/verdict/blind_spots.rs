@@ -1,7 +1,7 @@
 //! Finds checks that could not have failed in a run, because of unlucky timing.
 //!
-//! The judge excuses whatever a stall may have caused, so a broken client could pass on a busy
-//! machine. Such a run is inconclusive instead.
+//! The judge does not blame a client for anything that a stall may have caused, so a broken client
+//! could pass on a busy machine. Such a run is inconclusive instead.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -170,12 +170,12 @@ fn validity_hidden_by_stalls(run: &FinishedRun<'_>) -> Option<Doubt> {
     Some(Doubt::too_busy_to("measure the validity of a lock"))
 }
 
-/// Returns the longest stall that cannot hide an overstated validity, because most of the excess
-/// remains observable. Normally that is `MIN_STALL`, stretched by the run's scale.
+/// Returns how long a stall may be without hiding that a client overstates its validity. After such
+/// a stall, most of the excess can still be observed.
 ///
-/// On a slow link, a faulty client overstates its validity by one link delay. The scale stretches
-/// that delay less than it stretches `MIN_STALL`, so the result is also capped at a third of the
-/// delay.
+/// The result is normally `MIN_STALL` multiplied by the run's scale. If a link is slow, it is also
+/// capped at a third of the link's delay. A faulty client then overstates its validity by one such
+/// delay, and scaling increases that delay less than it increases `MIN_STALL`.
 fn max_harmless_stall(run: &FinishedRun<'_>) -> Duration {
     let delays = run.plan.faults.iter().filter_map(|fault| {
         let FaultKind::Slow { by_us } = fault.kind else { return None };

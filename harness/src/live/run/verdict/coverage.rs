@@ -93,7 +93,7 @@ fn needs_evidence(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     }
 
     // Require evidence only if the fault targets a client, or a link to a node that the clients
-    // used. `record.nodes` counts only those nodes.
+    // used. `record.nodes` is the number of nodes that they used.
     (0..record.clients).any(|client| {
         let targets_used_link = (0..record.nodes).any(|node| fault.target.is_link(client, node));
         targets_used_link || fault.target.is_client(client)
