@@ -56,7 +56,7 @@ export interface LockOptions {
      * With nodes behind HTTP, the default follows from the call's request budget. That budget is
      * about 40 requests to all nodes together, which allows 6 attempts with three nodes. It grows
      * if `wait` is longer than 10 s, except in a Worker that uses REST. If `wait` is longer than
-     * half a minute, the call makes an attempt every 5 s in any case.
+     * half a minute, the call still makes an attempt at least every 5 s.
      */
     readonly maxAttempts?: number;
     /**
