@@ -14,8 +14,8 @@ pub const TRY_TLS: &str = "if it expects TLS, use rediss://";
 pub const TRY_WITHOUT_TLS: &str = "for a server without TLS, use redis://";
 /// The hint if the peer closes the connection during the TLS handshake.
 ///
-/// The hint does not mention a server without TLS. Such a server does not close the connection: it
-/// leaves the handshake without a reply.
+/// A server without TLS would leave the handshake unanswered rather than close the connection. So
+/// the hint names other causes.
 pub const CLOSED_HANDSHAKE: &str =
     "the server may be full (`maxclients`), or a proxy may have no server behind it";
 /// A hint that is appended to the name of a TLS parameter.
@@ -28,21 +28,22 @@ pub const WORKER_NETWORK: &str = "is Redis running? Also check the host and the 
 pub const WORKER_TLS: &str = "a Worker trusts only a public authority's certificate for this name, and cannot send a client certificate";
 pub const WORKER_CLUSTER: &str =
     "a Worker cannot use a Redis Cluster; use one server, or a proxy in front of the cluster";
-/// A Worker closes a connection that is idle for this long, so that a Durable Object can sleep. It
-/// is longer than the pauses of a waiter.
+/// A Cloudflare Worker closes a connection that is idle for this long, so that a Durable Object can
+/// sleep. A waiter's pauses are shorter, so it keeps its connection.
 // An open TCP socket keeps a Durable Object from being evicted. See "Outbound connections keep
 // Durable Objects alive" in Cloudflare's changelog of June 19, 2026.
 pub const WORKER_IDLE: Duration = Duration::from_secs(6);
-/// A Worker's idle timeout for a connection that still has a renewal or a release to send.
+/// A Cloudflare Worker's idle timeout for a connection that still has a renewal or a release to
+/// send.
 pub const WORKER_HELD_IDLE: Duration = Duration::from_secs(60);
-/// The maximum number of a Worker's invocations whose connections are told apart without a hint.
-/// Each of them adds about 20 µs to the first command of another invocation.
+/// The maximum number of a Cloudflare Worker's invocations whose connections are told apart without
+/// a hint. Each of them adds about 20 µs to the first command of another invocation.
 pub const WORKER_INVOCATIONS: usize = 64;
-/// The bounds of the exponential backoff for a Worker's reconnects. Each connection may count as a
-/// subrequest, so an invocation backs off from its second failed connection on.
+/// The bounds of the exponential backoff for a Cloudflare Worker's reconnects. Each connection may
+/// count as a subrequest, so an invocation backs off from its second failed connection on.
 pub const WORKER_MIN_PAUSE: Duration = Duration::from_millis(100);
 pub const WORKER_MAX_PAUSE: Duration = Duration::from_secs(2);
-/// The time that a Worker allows for the handshakes with a distant server.
+/// The time that a Cloudflare Worker allows for the handshakes with a distant server.
 pub const WORKER_HANDSHAKES: Duration = Duration::from_secs(1);
 pub const WORKER_SHORT_TIMEOUT: &str =
     "if the server is far away, raise the node timeout, which is a third of a short ttl";
@@ -54,7 +55,7 @@ pub fn tls_parameter(key: &str, value: &str) -> Option<&'static str> {
     ["tls", "ssl"].into_iter().find(|it| key.eq_ignore_ascii_case(it) && !is_off)
 }
 
-/// The hint for a failed connection through a Worker's binding.
+/// The hint for a failed connection through a Cloudflare Worker's binding.
 pub const CHECK_BINDING: &str =
     "check that the binding carries TCP to this host, and to a port without TLS";
 

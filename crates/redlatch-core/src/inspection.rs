@@ -19,8 +19,8 @@ pub const QUARANTINE_TEXT: &str =
     "the restart guard quarantines nodes that are new or may have lost data";
 /// The message for an attempt that had no quorum in time, although enough nodes have replied.
 ///
-/// It also names a busy program as a cause. A Worker's clock is frozen while it computes, and jumps
-/// afterwards, so the next reply seems late even if it was not.
+/// The message also names a busy program as a cause. A Cloudflare Worker's clock is frozen while
+/// the Worker computes, and jumps afterwards, so the next reply seems late even if it was not.
 pub const LATE_TEXT: &str =
     "the answers came after the node timeout, because the nodes were slow or the program was busy";
 

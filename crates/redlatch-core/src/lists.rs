@@ -229,9 +229,9 @@ impl Comparison {
                 unknown += 1;
                 continue;
             };
-            // A node is *young* if it got its id after `list` was written. It may have lost its
-            // data, and `list` may still have its former id. So for a young node, also look for the
-            // id that this client's name for it would produce.
+            // A node is *young* if it got its id after `list` was written. Such a node may have
+            // lost its data, and `list` may still have its former id. An id is a hash of a client's
+            // name for the node, so also look for the hash of this client's name for it.
             let is_young = self.ages[node.index()] <= list.age.saturating_add(SLACK_MS);
             let former = if is_young { self.proposed[node.index()] } else { id };
             if ids.clone().any(|theirs| theirs == id || theirs == former) {

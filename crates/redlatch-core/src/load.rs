@@ -101,22 +101,23 @@ pub const MAX_PIPELINE: usize = 64;
 /// The maximum number of pipeline requests in flight to one node.
 ///
 /// With a limit of one, a lost request would block all commands, and a slow node would not get its
-/// release before the worker is frozen.
+/// release before an edge runtime freezes the client.
 pub const MAX_OPEN_REQUESTS: usize = 2;
 /// A command may wait for an in-flight request to finish before it is sent. It does so only if its
 /// timeout leaves room for this many round trips, at the node's latest round-trip time.
 pub const WAITING_TRIPS: u32 = 3;
 /// The assumed round-trip time of a node that has not responded yet.
 pub const ASSUMED_TRIP: Duration = Duration::from_millis(200);
-/// How many requests may be in flight while full pipelines are waiting, outside of Workers.
+/// The upper bound on the requests in flight to one node while a full pipeline is waiting.
 ///
-/// A pipeline is full with [`MAX_PIPELINE`] commands. Each response to a full pipeline allows one
-/// more to be in flight, up to this limit. Without these extra requests, thousands of locks could
-/// not be renewed in time.
+/// A pipeline is full with [`MAX_PIPELINE`] commands. While one is waiting, the limit on requests
+/// in flight starts at [`MAX_OPEN_REQUESTS`]. Each response to a full pipeline raises the limit by
+/// one, up to this bound. Without these extra requests, thousands of locks could not be renewed in
+/// time. In Cloudflare Workers, the limit is never raised.
 pub const MAX_FULL_REQUESTS: usize = 32;
 /// The HTTP statuses with which a proxy responds to an unknown path.
 pub const NO_PIPELINE_STATUSES: [u16; 5] = [400, 403, 404, 405, 501];
 /// How long a proxy without pipeline support is sent single commands.
 pub const PIPELINE_PAUSE: Duration = Duration::from_secs(60);
-/// How many busy invocations of a Worker one client distinguishes.
+/// How many busy invocations of a Cloudflare Worker one client distinguishes.
 pub const MAX_INVOCATIONS: usize = 8;

@@ -109,8 +109,8 @@ impl NodeList {
     }
 
     /// Sets the minimum time that the client's first acquire waits for the remaining nodes once it
-    /// has a majority. If the majority took longer than `wait`, it waits that long instead. Zero is
-    /// for clients that take only one lock and must be quick, as over HTTP.
+    /// has a majority. If reaching the majority took longer than `wait`, the acquire waits as long
+    /// again. Zero is for clients that take only one lock and must be quick, as over HTTP.
     #[must_use]
     pub const fn with_first_wait(self, wait: Duration) -> Self {
         let is_checked = self.first_wait_nanos > 0;

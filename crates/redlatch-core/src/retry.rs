@@ -49,7 +49,7 @@ const QUEUED_MAX_NANOS: u64 = 30_000_000_000;
 /// A queued waiter's delay between retries is up to this many times the policy's maximum delay. It
 /// can be long, because such a waiter retries only in case a notification is lost.
 const QUEUED_FACTOR: u64 = 5;
-/// How long before the end of the wait the last attempt begins, if a call makes only a few
+/// How long before the end of the wait the final attempt begins, if a call makes only a few
 /// attempts. A shorter margin leaves a distant node no time to connect and reply. A longer margin
 /// makes it less likely that an outage is over by then.
 pub(crate) const LAST_ATTEMPT_NANOS: u64 = 500_000_000;

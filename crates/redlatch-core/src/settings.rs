@@ -14,13 +14,13 @@ pub const MAX_HOLD: Duration = Duration::from_secs(3_600);
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that stays a replica gets a new connection at most this often.
 pub const REPLICA_PAUSE: Duration = Duration::from_secs(1);
-/// A timer that fires this late shows that the clock was frozen, as a Worker's clock is during
-/// computation.
+/// A timer that fires this late shows that the clock was frozen, as a Cloudflare Worker's clock is
+/// during computation.
 // As a defence against Spectre, Cloudflare advances `Date.now` and `performance.now` only after
 // I/O:
 // <https://developers.cloudflare.com/workers/runtime-apis/performance>
 pub const LATE_TIMER: Duration = Duration::from_millis(50);
-/// The maximum time that a Worker's HTTP request may compute, with its clock frozen.
+/// The maximum time that a Cloudflare Worker's HTTP request may compute, with its clock frozen.
 // This is the limit on "CPU time" in <https://developers.cloudflare.com/workers/platform/limits/>.
 pub const MAX_COMPUTATION: Duration = Duration::from_secs(300);
 

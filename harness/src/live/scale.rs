@@ -43,7 +43,11 @@ impl Scale {
         Self { ttl_ms, usual_ms, limits: None }
     }
 
-    /// Rounds the scale up, so that a client with these limits can set each ttl.
+    /// Adapts the scale to a client that accepts only ttls that are multiples of
+    /// `limits.ttl_step_ms`.
+    ///
+    /// The scaled default ttl is rounded up to such a multiple, and so is the ttl of each scaled
+    /// plan.
     #[must_use]
     pub fn within(self, limits: Limits) -> Self {
         Self { ttl_ms: limits.round_up(self.ttl_ms), limits: Some(limits), ..self }

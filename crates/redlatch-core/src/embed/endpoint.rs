@@ -152,7 +152,8 @@ impl Endpoint {
 
     /// Keeps an idle connection open for this long, instead of a second. A service needs that if a
     /// new connection takes much of the node timeout, as with TLS. Stay below the idle timeout of
-    /// any load balancer in between: a connection that it has dropped costs a node timeout.
+    /// any load balancer in between: if the load balancer drops a connection, the next call on it
+    /// loses a node timeout.
     ///
     /// The endpoint [is over](Self::is_over) correspondingly later, so exit when it [is
     /// quiet](Self::is_quiet).
@@ -340,7 +341,8 @@ impl Endpoint {
     /// Returns when to call [`handle_timeout`](Self::handle_timeout).
     ///
     /// If your timers take whole milliseconds, round the delay up. A timer that fires early finds
-    /// nothing due, and the loop spins: for ever, if only timers advance the clock, as in a Worker.
+    /// nothing due, and the loop spins: for ever, if only timers advance the clock, as in a
+    /// Cloudflare Worker.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let locks = self.timers.first().map(|(at, _)| *at);

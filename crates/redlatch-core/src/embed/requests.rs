@@ -175,8 +175,8 @@ impl Requests {
         let Some(first) = node.pending.get_mut(&id.0) else { return false };
 
         // Merge only the first attempt's release. A merged release counts as done if the reply
-        // reports a deletion. After several attempts that proves nothing: the deleted key may have
-        // been left by an earlier attempt.
+        // reports a deletion. After several attempts, a deletion proves nothing: the deleted key
+        // may have been left by an earlier attempt.
         let is_first_release =
             matches!(command.op, Op::Release { token, position: None } if token.attempt() == 1);
         let can_share =
@@ -258,8 +258,8 @@ impl NodeRequests {
 
     /// Returns `true` if at least `count` requests are overdue.
     ///
-    /// Requests older than `newest_replied` do not count. The node has replied since they were
-    /// sent, so only their connection is dead.
+    /// Requests older than `newest_replied` do not count. The node has replied to a newer request,
+    /// so the fault lies with the older requests' connection, and not with the node.
     fn has_overdue(&self, now: Instant, count: usize) -> bool {
         let open = self.pending.range(self.newest_replied..);
         open.take_while(|(_, it)| it.due() <= now).nth(count - 1).is_some()

@@ -7,8 +7,9 @@ use crate::time::{Instant, nanos};
 
 /// Only a call that has been queued for less than this may overtake others.
 ///
-/// If it were longer, overtaking would start calls whose callers are about to time out. If it were
-/// shorter than a round trip, a call could go stale before the next slots come free.
+/// With a higher limit, overtaking would start calls whose callers are about to time out. With a
+/// limit below one round trip, even a new call could be too old to overtake by the time a slot is
+/// free.
 pub const FRESH: Duration = Duration::from_millis(1000);
 
 /// Each time a caller cancels a queued call, this many newer calls may overtake the queue.
@@ -20,8 +21,8 @@ const OVERTAKES_PER_ABANDONED: u32 = 64;
 
 /// The initial slow-start threshold: a new window doubles in each round trip up to this size.
 ///
-/// On a distant link, latency shows only late that the link is full. Doubling further could make
-/// hundreds of attempts time out before then.
+/// On a distant link, replies take long to show that the link is full. A window that kept doubling
+/// in the meantime could make hundreds of attempts time out.
 const INITIAL_THRESHOLD: u32 = 256;
 
 /// The transport between a client and its nodes.
@@ -83,8 +84,9 @@ pub struct Policy {
     link: Link,
     /// The number of slots, between `min` and `max` of the link's [`Bounds`].
     size: u32,
-    /// Below this size, the window doubles in each round trip, as in TCP's slow start. It is at
-    /// least `size`, and falls only slowly, so the window recovers quickly from a stall.
+    /// The slow-start threshold, as in TCP: while `size` is below it, the window doubles in each
+    /// round trip. The threshold is at least `size`, and falls by only one slot per slow reply. So
+    /// a window that has shrunk in a stall grows back quickly.
     threshold: u32,
     smoothed_nanos: u64,
     /// The base latency, without queueing: the lowest `smoothed_nanos` since the link was last
@@ -92,7 +94,8 @@ pub struct Policy {
     base_nanos: u64,
     /// Whether the link has a long round trip. It is set once two things hold together: the base
     /// latency exceeds half the node timeout, and an attempt has succeeded with more than
-    /// `Bounds::initial` attempts in flight. The first alone could also mean a very slow transport.
+    /// `Bounds::initial` attempts in flight. A high base latency alone could also mean a very slow
+    /// transport.
     is_distant: bool,
     /// Since when every reply has been slower than the target latency; `None` if the latest was
     /// not.
@@ -106,8 +109,8 @@ pub struct Policy {
     /// Whether the latest outage ended before it was confirmed.
     was_spurious: bool,
     /// Until when a partial outage is assumed, or `None`. An outage is partial if an attempt fails
-    /// although a later attempt got its replies. Each such failure sets this to one node timeout
-    /// ahead.
+    /// although a later attempt got its replies. Each such failure moves this time to one node
+    /// timeout ahead.
     partial_outage_until: Option<Instant>,
     /// The total length of the confirmed outages before `outage`.
     past_outage_nanos: u64,
@@ -177,8 +180,8 @@ impl Policy {
         let [first, retries] = used;
         let is_free = first + retries < self.limit();
         match lane {
-            // Let first attempts use half of the limit even if the window is full. Retries may be
-            // stuck until their timeout, and must not block all slots.
+            // Let first attempts use half of the limit even if the window is full. Retries may hold
+            // their slots until they time out, and must not block all slots.
             Lane::First => is_free || first < self.limit() / 2,
             // Cap the retries during a partial outage. Otherwise, if one shard behind a proxy
             // hangs, the retries would pile up on that shard.
@@ -410,9 +413,9 @@ impl Policy {
 /// Returns the window size at which a full link would have the target latency. By Little's law,
 /// that is `in_flight * target / latency`.
 ///
-/// The formula uses the sample's `in_flight` rather than the current size. The size has been
-/// corrected since the sample was sent, and correcting it again for each sample would make it
-/// oscillate.
+/// The formula uses the sample's `in_flight` rather than the current size. Other replies have
+/// already adjusted the size since the sample's attempt was sent. Applying the same correction
+/// again for each sample would make the size oscillate.
 fn fitting_size(sample: Sample, target_nanos: u64, latency_nanos: u64) -> u32 {
     let size = u64::from(sample.in_flight).saturating_mul(target_nanos) / latency_nanos.max(1);
     size.try_into().unwrap_or(u32::MAX)

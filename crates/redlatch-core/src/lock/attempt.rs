@@ -403,8 +403,9 @@ impl Sealing {
 
     /// Returns the round number for seals, which is the low 32 bits of `mark`.
     ///
-    /// That is enough to tell an attempt's seals apart. `mark` only rises, and fences are times in
-    /// microseconds, so two with equal low bits are proposed more than an hour apart.
+    /// These bits are enough to tell an attempt's seals apart. `mark` is a fence, which is a time
+    /// in microseconds, and it only rises. So its low 32 bits repeat only after it has risen by
+    /// more than an hour.
     const fn round(&self) -> u32 {
         self.mark as u32
     }

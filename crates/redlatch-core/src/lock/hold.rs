@@ -217,8 +217,9 @@ impl Hold {
         // it raises the fence.
         if config.renewal().is_some() && !self.token.is_shared() {
             // Only a renewal triggers repairs. The timer also retries a failed `extend_for` with a
-            // longer ttl, but do not count that as a renewal. A hand-over may follow it, and the
-            // new owner would not know of the repairs.
+            // longer ttl, but do not count that retry as a renewal. The application may hand the
+            // lock over after `extend_for`, and the new owner would not know which nodes are on
+            // probation.
             let is_renewal = is_due && self.wanted_ttl(config) == config.ttl();
             self.repairs.on_extension(now, number, is_renewal);
         }

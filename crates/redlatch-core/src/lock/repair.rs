@@ -1,17 +1,22 @@
 //! Writes a held lock's token again on the nodes that have lost it (R22).
 //!
+//! The diagram shows the states of one node, as the holder sees them. When a node goes on
+//! probation, the holder sends it a *repair*, which is an acquire with the lock's token.
+//!
 //! ```text
-//!   counts ──── rejects a renewal that a majority accepts ────▶ on probation, and is repaired
-//!     ▲                                                             │ confirms it has the token
-//!     │                                                             ▼
-//!     └── accepts a later extension, as a majority without it does ─ restored
+//!            the node rejects a renewal that a majority accepts
+//!   voting ──────────────────────────────────────────────────────▶ on probation
+//!     ▲                                                               │ the node confirms that
+//!     │      the node and a majority of other nodes                   │ it has the token
+//!     │      accept a later extension                                 ▼
+//!     └─────────────────────────────────────────────────────────── restored (still on probation)
 //! ```
 //!
 //! A repaired node does not vote immediately, because its reply to the repair proves too little. A
 //! delayed repair can land after another client has held the lock, and a replayed repair does not
 //! extend the key. So the node stays on probation until a majority of other nodes accepts a later
-//! extension. They have had the token throughout, which shows that no other client has held the
-//! lock.
+//! extension. The nodes of that majority have had the token throughout, which shows that no other
+//! client has held the lock.
 
 use crate::command::{CommandId, Kind, Reply};
 use crate::quorum::{NodeId, NodeSet};

@@ -14,8 +14,8 @@
 //! trying to mark the job until the lock expires (25 s over HTTP).
 //!
 //! A replica that finds no winner retries for 5 s beyond its wait, or 10 s if it has seen a claim,
-//! and at least as long as it would during an outage. Then the call fails. In a Worker, a waiting
-//! replica polls the job every 0.25 s, and less often after 4 s (1.5 s with five nodes).
+//! and at least as long as it would during an outage. Then the call fails. In a Cloudflare Worker,
+//! a waiting replica polls the job every 0.25 s, and less often after 4 s (1.5 s with five nodes).
 
 use core::mem;
 use core::time::Duration;
@@ -108,7 +108,7 @@ pub fn claim(config: Config) -> Config {
 /// Returns the ttl of a claim, or 0 if `keep` is too short for claims.
 ///
 /// A claim lasts at most half of `keep`. A winner renews its lock after a third of the ttl, so its
-/// key always has more time left than a claim.
+/// key always has more time left than a claim. That is how replicas tell a winner from a claim.
 fn claim_nanos(keep: u64) -> u64 {
     if keep < nanos(MIN_KEEP) { 0 } else { nanos(MAX_CLAIM).min(keep / 2) }
 }
@@ -249,9 +249,9 @@ impl Contest {
     /// behind HTTP, the contest stays within the request budget.
     ///
     /// Without a `wait`, the replica does not wait for a winner, but it does wait out an outage, so
-    /// that a short stall does not make all replicas fail. It waits for at most half of `keep`. If
-    /// it waited longer and had also started late, the nodes could have forgotten a finished run by
-    /// then.
+    /// that a short stall does not make all replicas fail. It waits out an outage for at most half
+    /// of `keep`. A replica that started late and waited longer could find that the nodes have
+    /// forgotten a finished run, and run the job again.
     #[must_use]
     pub fn new(
         now: Instant,
@@ -370,7 +370,8 @@ impl Contest {
             (_, Failure::Suspended | Failure::Denied | Failure::Invalid) => return Step::Fail,
             (Evidence::Running(_) | Evidence::Blocked, _) => {}
             // A claim could not be extended, and the request budget is spent. Make no further
-            // attempt: if it won, a Worker might have no requests left to mark the job as done.
+            // attempt: if it won, a Cloudflare Worker might have no requests left to mark the job
+            // as done.
             _ if self.failed_claim.is_some() && self.spare_requests == 0 => return Step::Fail,
             (Evidence::Free | Evidence::Unclear, Failure::Outage) => {
                 if now >= self.outage_until {
@@ -409,7 +410,7 @@ impl Contest {
         let delay = self.delay_nanos(left, max_delay, random);
 
         // With few requests left, reads are so far apart that they could miss the end of an outage.
-        // So send a last read to all nodes shortly before the wait ends, while there is still time
+        // So send a final read to all nodes shortly before the wait ends, while there is still time
         // for an attempt.
         let is_outage = (evidence, failure) == (Evidence::Unclear, Failure::Outage);
         if is_outage
@@ -480,9 +481,9 @@ impl Contest {
     /// race do not fail. But it always ends before the nodes could have forgotten a winner.
     fn decide_by(&self) -> Instant {
         let from = self.wait_deadline.max(self.first_failure).max(self.outage_at);
-        // Continue at least until `outage_until`, because `outage_at` can miss an outage. It is
-        // updated only if an attempt failed because of the outage. An outage that starts after a
-        // rejected attempt is seen only by reads.
+        // Continue at least until `outage_until`, because `outage_at` can miss an outage.
+        // `outage_at` is updated only if an attempt has failed because of the outage. If an outage
+        // starts after a rejected attempt, only reads fail, and `outage_at` stays unchanged.
         let grace_ends_at = from.plus_nanos(self.grace_nanos).max(self.outage_until);
         grace_ends_at.min(self.first_failure.plus_nanos(self.keep_nanos))
     }

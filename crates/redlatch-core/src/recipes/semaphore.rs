@@ -224,8 +224,7 @@ impl Search {
         }
 
         // Fail only if the latest failed attempt is at most `MAX_POLL_DELAY` old. If it is older,
-        // the outage may have ended since, and without working reads only a new attempt can show
-        // that.
+        // the outage may have ended since. Reads are failing, so only a new attempt can find out.
         let is_recent = elapsed.saturating_sub(self.failed_at_nanos) <= nanos(MAX_POLL_DELAY);
         if is_recent && self.is_hopeless(elapsed) {
             return Step::Fail;
@@ -236,7 +235,7 @@ impl Search {
             self.queues = [0; 2];
         }
 
-        // Make an attempt regardless of the budget in two cases. One is after the last read, which
+        // Make an attempt regardless of the budget in two cases. One is after the final read, which
         // may have cost more requests than were reserved for it. The other is if the call cannot
         // read the permits, so that attempts are its only way to find a free one.
         let is_only_chance = self.is_ending || self.strategy != Strategy::Reads;

@@ -128,9 +128,10 @@ impl Pace {
         }
 
         if has_moved {
-            // Estimate the time per holder as the elapsed time divided by `turns`. The first holder
-            // may be unusually slow, so the first estimate divides by `turns + 1`. Erring low is
-            // cheaper: an underestimate costs a peek, but an overestimate leaves the lock unused.
+            // Estimate the time per holder as the elapsed time divided by `turns`, the number of
+            // places that the waiter has advanced. The first holder may be unusually slow, so the
+            // first estimate divides by `turns + 1`. Erring low is cheaper: an underestimate costs
+            // a peek, but an overestimate leaves the lock unused.
             let turns = u64::from(self.fewest_ahead - ahead);
             self.turn_nanos = match self.turn_nanos {
                 0 => now.nanos_since(self.observed_at) / (turns + 1),
@@ -185,10 +186,10 @@ impl Pace {
         let delay = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_DELAY_NANOS + quickest);
         let Some(peeks) = peeks else { return delay.max(MIN_DELAY_NANOS) };
 
-        // If the budget has peeks to spare, cap the delay at `cautious`. Unless the delay is 400 ms
-        // or less, the total time waited then at most triples between two peeks. The cap is needed
-        // because turns and round trips are unusually slow while many waiters arrive, which
-        // inflates the estimate. A waiter that peeks too late holds up all others.
+        // If the budget has peeks to spare, cap the delay at `cautious`. That cap is at most twice
+        // the time waited so far, or 400 ms if that is more. The cap is needed because turns and
+        // round trips are unusually slow while many waiters arrive, which inflates the estimate. A
+        // waiter that peeks too late holds up all others.
         let soonest = quickest.max(ahead * MIN_LIMITED_TURN_NANOS) + MAX_AMPLE_DELAY_NANOS;
         let cautious = soonest.min(waited_nanos.saturating_mul(2).max(MAX_DELAY_NANOS));
         let is_ample = peeks > AMPLE_PEEKS && !self.is_reader;

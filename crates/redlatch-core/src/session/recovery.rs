@@ -54,9 +54,9 @@ pub enum Execution {
 pub(super) struct Recovery {
     /// When the application released its lease; `None` during an acquire.
     ///
-    /// Outside the overtime, reminders are sent only if this is set. A failed attempt thus gets
-    /// none once its failure is reported. That matters because there can be any number of failed
-    /// attempts.
+    /// Outside the overtime, reminders are sent only if `released_at` is set. So a failed attempt
+    /// gets no reminders once its failure is reported. There can be any number of failed attempts,
+    /// and reminders for all of them would add up.
     released_at: Option<Instant>,
     /// The nodes that get a reminder at `remind_at`, which is `Instant::MAX` if none is scheduled.
     unavailable: NodeSet,
@@ -146,8 +146,9 @@ impl<E> Session<E> {
     /// Like [`handle_failure`](Self::handle_failure), for a node that has no connection or replied
     /// with a [transient error](crate::wire::is_passing) (R21).
     ///
-    /// If the session [is stuck](Self::is_stuck), its release does not fail before the node
-    /// timeout, and is retried soon. Any other command fails as usual.
+    /// If the command releases a lease whose token [may still block a majority](Self::is_stuck),
+    /// the session retries the release soon, instead of counting it as failed. Such a release fails
+    /// no earlier than the node timeout. Any other command fails as in `handle_failure`.
     #[doc(alias = "handle_unavailable")]
     pub fn handle_absence(&mut self, now: Instant, id: CommandId, error: E, execution: Execution) {
         if !(self.is_stuck() && self.lock.is_releasing(&id)) {
@@ -155,7 +156,7 @@ impl<E> Session<E> {
         }
 
         // Do not pass the failure to `self.lock`, which could report the release as unconfirmed
-        // immediately. It keeps waiting for a reply instead, so this node gets the full node
+        // immediately. The lock keeps waiting for a reply instead, so this node gets the full node
         // timeout, like an unresponsive node.
         self.in_flight = self.in_flight.saturating_sub(1);
         self.lock.handle_timeout(now);

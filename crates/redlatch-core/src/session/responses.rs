@@ -64,16 +64,16 @@ pub(crate) struct Responses<E> {
     /// The deadline for the replies to `question`.
     pub(crate) due: Instant,
     /// The question that `begin` will switch to, and its deadline. The switch waits until the event
-    /// for the current question has been reported. Both can exist together, because one late timer
-    /// can end an extension and begin the next.
+    /// for the current question has been reported. A current and a next question can exist
+    /// together, because one late timer can end an extension and begin the next.
     next: Option<(Question, Instant)>,
     by_node: [Response<E>; MAX_NODES],
     /// The nodes whose entry in `by_node` is a response to `question`, and not to an earlier try.
     current: NodeSet,
     /// The nodes that have responded to any try in the current observation period. The period
-    /// begins with one try, and ends at that try's deadline, `replied_by`. A node that is missing
-    /// here by then is hung. `due` alone cannot show that, because each try may be replaced by the
-    /// next before its deadline.
+    /// begins with one try, and ends at that try's deadline, `replied_by`. A node that is not in
+    /// this set by `replied_by` counts as hung. `due` alone cannot detect a hung node: each try may
+    /// be replaced by the next before its deadline, so `due` may never be reached.
     replied: NodeSet,
     replied_by: Instant,
 }

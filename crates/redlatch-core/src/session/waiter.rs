@@ -109,8 +109,8 @@ impl Waiter {
     /// rejection.
     ///
     /// The position is the time at which the wait began, according to the median of the nodes'
-    /// clocks. It must be the same on all nodes, so a node cannot use the time at which the waiter
-    /// reached it.
+    /// clocks. The client computes the position because it must be the same on all nodes, and the
+    /// waiter reaches each node at a different time.
     pub(crate) fn on_rejected(
         &mut self,
         now: Instant,
@@ -398,8 +398,8 @@ impl Waiter {
         self.peek_at = if peeks == Some(0) { Instant::MAX } else { at };
     }
 
-    /// Returns when a listener should retry after a reservation for another waiter has rejected its
-    /// attempt, or `None` if that is not the case.
+    /// Returns when a listener should retry, if its attempt was rejected because the key is
+    /// reserved for another waiter. Returns `None` in any other case.
     ///
     /// The listener needs this timer because the reservation may expire unused. No release would
     /// follow, so no node would notify the listener.
@@ -484,10 +484,12 @@ impl Waiter {
 fn place_millis(rest_nanos: u64) -> u16 {
     let millis = (rest_nanos / MILLI + 1).min(PLACE_MS);
 
-    // Never return exactly `RESERVATION_MS`. When the script reserves the key for a poller, it
-    // overwrites the poller's deadline. If that write changes nothing, the script concludes that
-    // the queue entry is gone. With this value, the old and new deadline could be equal, and the
-    // reservation could then not move to an earlier waiter.
+    // Never return exactly `RESERVATION_MS`. When `hand_over.lua` reserves the key for a poller, it
+    // sets the poller's deadline to now + `RESERVATION_MS` with `ZADD XX CH`. That command returns
+    // 0 if the entry is missing, but also if the deadline is unchanged. The deadline would be
+    // unchanged if the poller had joined for `RESERVATION_MS` in the same millisecond. The script
+    // would then remove the poller from the queue, and an earlier waiter could no longer take over
+    // the reservation.
     let millis = if millis == RESERVATION_MS { millis + 1 } else { millis };
     millis as u16
 }

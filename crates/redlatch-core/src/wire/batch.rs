@@ -147,8 +147,8 @@ pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<
 /// Decodes the integer that a batch has returned for `op`. Returns `None` if the node has not run
 /// the command, which then has to be sent alone.
 ///
-/// A rejected acquire is not decoded here: instead of an integer, it gets the same reply as outside
-/// a batch.
+/// For a rejected acquire, the batch returns the same array as outside a batch, instead of an
+/// integer. Decode that array like the reply to a single command.
 #[must_use]
 pub fn decode(op: &Op, reply: i64) -> Option<Reply> {
     match (op, reply) {

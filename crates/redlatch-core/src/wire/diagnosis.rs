@@ -181,7 +181,7 @@ impl Diagnosis {
     }
 
     /// Returns the advice for a known error. Returns `None` if the error is unknown, or already
-    /// contains advice for a Worker ("a Worker cannot …").
+    /// contains advice for a Cloudflare Worker ("a Worker cannot …").
     #[must_use]
     pub fn advice_on(error: &[u8]) -> Option<&'static str> {
         Self::of(error).filter(|_| !contains(error, b"a Worker cannot")).map(Self::advice)

@@ -158,9 +158,9 @@ impl<'a> Wire<'a> {
                 guard.iter().for_each(|key| w.guard_key(key, self.application));
                 w.token(&token);
                 let number = proposal.map_or(0, |proposal| proposal.fence().get());
-                // A repair (R22) rewrites a holder's token on a node that has lost it. It has no
-                // fence, so the argument for the fence's expiry is free: send 0 there to flag the
-                // repair. The scripts of earlier Redlatch releases ignore the flag, and run the
+                // A repair (R22) rewrites a holder's token on a node that has lost it. A repair has
+                // no fence, so the argument for the fence's expiry is unused: send 0 there to flag
+                // the repair. The scripts of earlier Redlatch releases ignore the flag, and run the
                 // repair as an acquire.
                 let expiry_ms = (number / 1_000 + retention_ms).max(1);
                 let expiry_ms = if op.is_repair() { 0 } else { expiry_ms };

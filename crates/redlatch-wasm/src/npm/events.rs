@@ -51,8 +51,11 @@ pub(super) fn kind_of(
     }
 }
 
-/// Passes JavaScript the responses that explain an event. JavaScript must not call the module
-/// meanwhile, because the `session` is borrowed.
+/// Reports each node's response to JavaScript, to explain an event. The responses come from
+/// `Session::responses` if `is_latest` is set, and otherwise from `Session::explanation`.
+///
+/// The JavaScript callback must not call back into this WebAssembly module, because `session` is
+/// still borrowed.
 pub(super) fn report_responses(this: &Loop, session: &Session<JsValue>, is_latest: bool) {
     let none = JsValue::UNDEFINED;
     for (latest, explanation) in session.responses().zip(session.explanation()) {

@@ -5,20 +5,23 @@
 //! extends or releases. Its commands are sent by the next pass. An immediate pass is fastest for
 //! that caller, but under load a later pass lets many callers share one write, and one batch.
 //!
-//! So after each change, [`State::next_pass`] decides who runs the pass. The first matching row
-//! wins:
+//! So after each change, [`State::next_pass`] decides who runs the pass. The first rule that
+//! matches applies:
 //!
-//! | if                                    | the pass is run by           | because               |
-//! | ------------------------------------- | ---------------------------- | --------------------- |
-//! | enough changes are pending            | this caller, now             | the nodes can begin   |
-//! | the loop is awake                     | the loop                     | a pass is imminent    |
-//! | the client is not busy                | this caller, now             | no thread has to wake |
-//! | the caller waits; the loop wakes soon | the first such caller, later | others will join it   |
-//! | otherwise                             | the loop, which is woken     | others will join it   |
+//! 1. If enough changes are pending, the caller runs the pass now. The nodes can then work on these
+//!    commands while the client prepares more.
+//! 2. If the event loop is awake, the caller leaves the pass to the loop, which is about to run one
+//!    anyway.
+//! 3. If no further calls are likely to follow immediately, the caller runs the pass now. That
+//!    avoids waking another thread.
+//! 4. If the caller awaits its result and the event loop will wake soon, the pass is *deferred*, so
+//!    that other callers can add their changes to it. The first such caller runs it later.
+//! 5. In any other case, the caller wakes the event loop, which runs the pass. Other callers can
+//!    add their changes in the meantime.
 //!
-//! The fourth row is a *deferred pass*: the caller, or a task in its place, yields once, and then
-//! applies the table again. No lock depends on that caller. If it is cancelled or blocked, the
-//! event loop runs the pass within [`BUSY_CHECK`].
+//! For a deferred pass, the caller, or a task in its place, yields once, and then applies these
+//! rules again. No lock depends on that caller: if the caller is cancelled or blocked, the event
+//! loop runs the pass within [`BUSY_CHECK`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -120,7 +123,7 @@ struct State {
 }
 
 impl State {
-    /// Decides who runs the next scheduler pass, by the table at the top of this file.
+    /// Decides who runs the next scheduler pass, by the rules at the top of this file.
     fn next_pass(&self, caller: CallerKind) -> Pass {
         let changes = self.scheduler.changes();
         match self.loop_state {

@@ -41,7 +41,7 @@ const NONCE_SALT: u64 = 3;
 /// An index in `Simulation::acquisitions`.
 type AcquisitionId = usize;
 
-/// The parameters of a measurement.
+/// The parameters of one simulated run, in which workers compete for one lock.
 #[derive(Clone, Copy, Debug)]
 pub struct Workers {
     /// The number of workers, 1 to [`MAX_WORKERS`].

@@ -186,8 +186,11 @@ impl Rehearsal {
         Ok(())
     }
 
-    /// Deletes `key` from the nodes that the plan's `OccupyKey` faults target. A lock on five of
-    /// five nodes would survive a fault of the first node, but a lock on three of five does not.
+    /// Leaves the lock on a bare majority, by deleting `key` from the nodes that the plan's
+    /// `OccupyKey` faults target.
+    ///
+    /// This lets a fault of the first node destroy the lock. A lock on five of five nodes would
+    /// survive that fault, but a lock on three of five does not.
     fn leave_bare_majority(&self, plan: &Plan, key: &str) -> Result<(), RunError> {
         for fault in &plan.faults {
             if fault.kind == FaultKind::OccupyKey

@@ -101,8 +101,9 @@ impl FinishedRun<'_> {
         // Crashes and mistakes in commands come first, because they cause the other findings.
         let mut findings = self.client_crashes();
         findings.extend_from_slice(&self.context.unsafe_commands);
-        // Always report an excessive ttl in `calm`. In other scenarios, report it only if the judge
-        // found a key that outlived its ttl: it then proves that no stall caused that finding.
+        // Always report an excessive ttl in the scenario `calm`. In other scenarios, report it only
+        // together with a `KeyBeyondTtl` finding. A stall can also make a key outlive its ttl, and
+        // the excessive ttl proves that the `KeyBeyondTtl` finding was not caused by a stall.
         let has_kept_key = recorded.iter().any(|found| found.harm() == Harm::KeyBeyondTtl);
         if self.scenario.focus == Focus::Commands || has_kept_key {
             findings.extend(self.context.excessive_ttl.clone());

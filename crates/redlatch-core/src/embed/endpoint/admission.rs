@@ -3,13 +3,13 @@
 //! ```text
 //!             ┌──────────────────────────▶ lane of first attempts ──▶ attempt ──▶ outcome
 //!   acquire ──┤                                                        ▲   │
-//!             └──▶ behind other waiters ──▶ lane of retries ───────────┘   │ a timer
+//!             └──▶ behind other waiters ──▶ lane of retries ───────────┘   │ a retry is due
 //!                  for its key                    ▲────────────────────────┘
 //! ```
 //!
-//! Each key has a local queue of waiters. A call with an attempt limit may have no timeout, so it
-//! could wait for ever. Therefore it skips the local queue, and its retries do not wait for the end
-//! of an outage.
+//! Each key has a local queue of waiters. A call with an attempt limit may have no timeout, so
+//! nothing would end its wait in that queue. Such a call therefore skips the local queue. For the
+//! same reason, its retries do not wait for the end of an outage.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -214,8 +214,8 @@ impl Endpoint {
 
     /// Handles the expired timer of a lock.
     ///
-    /// If a retry is due, the lock first queues for a slot, and its session gets the timeout only
-    /// when it has one. The session tolerates late timers.
+    /// If a retry is due, the lock first queues for a slot. Its session is told of the timeout only
+    /// once the lock has a slot. That delay is safe, because the session tolerates late timers.
     pub(super) fn handle_timer(&mut self, lock: LockId) {
         let Some(entry) = self.locks.get(&lock) else { return };
 
@@ -403,9 +403,9 @@ impl Endpoint {
             entry.session.handle_timeout(self.now);
         }
 
-        // Keep the slot if any request was sent, even just a peek at the nodes' queues: thousands
-        // of peeks would swamp a slow transport. Each request takes an id, so `last_id` shows
-        // whether one was sent.
+        // Keep the slot if any request was sent, even just a peek at the nodes' queues: without
+        // slots to limit them, thousands of peeks would swamp a slow transport. Each request takes
+        // an id, so `last_id` shows whether one was sent.
         let last_id = self.last_id;
         self.drain(lock);
         let has_sent = self.last_id != last_id;

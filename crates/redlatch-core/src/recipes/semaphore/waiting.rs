@@ -40,14 +40,15 @@ pub(super) enum Waiting {
 pub(super) struct Budget {
     /// The cost of a round: one request to each node. A failed attempt takes two rounds.
     round: u32,
-    /// The requests that are neither spent nor reserved for the last read and attempt.
+    /// How many requests the call may still spend. This excludes the requests that are reserved for
+    /// the final read and attempt, at the end of the wait.
     spare: u32,
     /// Whether the call keeps polling without spare requests, instead of sleeping until its wait
     /// ends.
     has_overdraft: bool,
     /// Whether the application has raised the budget above the default, with `add_requests`.
     is_lifted: bool,
-    /// Whether the budget ran out before the last read. `use_reserve` sets this if `spare` is too
+    /// Whether the budget ran out before the final read. `use_reserve` sets this if `spare` is too
     /// small for another read and attempt.
     is_spent: bool,
     /// The round-robin offset, so that calls start their reads at different nodes.
@@ -62,7 +63,7 @@ impl Waiting {
         }
 
         // A round is one request to each node. Reserve two rounds for the first attempt, one
-        // request for the last read, and three rounds for winning: the acquire, the release, and a
+        // request for the final read, and three rounds for winning: the acquire, the release, and a
         // seal or a second release. Without pipelines, reserve one more round to check that the
         // nodes agree on the number of permits.
         let round = quorum.nodes().len() as u32;
@@ -117,9 +118,9 @@ impl Waiting {
         responsive.iter().nth(index).map(|node| NodeSet::from_iter([node]))
     }
 
-    /// Updates the two queues that the call waits in. An unused entry of `queues` gets a permit.
-    /// The call leaves the queue of a `Stuck` permit for a more promising one, once it has stayed
-    /// long enough.
+    /// Updates the two queues that the call waits in. An unused entry of `queues` gets a permit. If
+    /// a permit's holder has not changed between two reads (`Stuck`), the call moves to the queue
+    /// of a more promising permit, but only once `reads` has reached `stays_until`.
     pub(super) fn change_queues(
         &mut self,
         queues: &mut [usize; 2],
@@ -187,7 +188,7 @@ impl Waiting {
         }
     }
 
-    /// Makes the requests that were reserved for the last read and attempt available.
+    /// Makes the requests that were reserved for the final read and attempt available.
     pub(super) const fn use_reserve(&mut self) {
         if let Self::Polls(budget) = self {
             budget.is_spent = budget.spare <= 2 * budget.round;
