@@ -93,8 +93,8 @@ pub struct Policy {
     /// nearly empty. It is `u64::MAX` before the first reply.
     base_nanos: u64,
     /// Whether the link has a long round trip. It is set once two things hold together: the base
-    /// latency exceeds half the node timeout, and an attempt has succeeded with more than
-    /// `Bounds::initial` attempts in flight. A high base latency alone could also mean a very slow
+    /// latency exceeds half the node timeout, and an attempt has succeeded with at least
+    /// `Bounds::parallel` attempts in flight. A high base latency alone could also mean a very slow
     /// transport.
     is_distant: bool,
     /// Since when every reply has been slower than the target latency; `None` if the latest was
@@ -140,6 +140,10 @@ struct Bounds {
     min: u32,
     initial: u32,
     max: u32,
+    /// If this many attempts succeed concurrently although the base latency is high, the latency is
+    /// due to distance: a slow transport would have queued them past their timeout. On sockets it
+    /// equals `probes`, so that a link can prove distant even if it stalls from the start.
+    parallel: u32,
 }
 
 impl Policy {
@@ -259,7 +263,7 @@ impl Policy {
         // There are two signs of that. Latency is high although few attempts are in flight
         // (`is_link_empty`). Or it has stayed above the target for longer than any stall lasts,
         // although the window was shrinking (`stays_slow`).
-        let Bounds { probes, min, initial, .. } = self.link.bounds();
+        let Bounds { probes, min, parallel, .. } = self.link.bounds();
         let few = min.max(probes.min(self.size / 2));
         let is_link_empty = sample.in_flight <= few && sample.sent_at >= self.settled_at;
         let grace = nanos(sample.node_timeout).saturating_mul(3);
@@ -269,7 +273,7 @@ impl Policy {
             self.base_nanos = self.smoothed_nanos;
         }
         self.is_distant |=
-            sample.in_flight > initial && self.base_nanos > nanos(sample.node_timeout) / 2;
+            sample.in_flight >= parallel && self.base_nanos > nanos(sample.node_timeout) / 2;
     }
 
     fn resize(&mut self, now: Instant, sample: Sample, latency: u64, is_limited: bool) {
@@ -426,13 +430,13 @@ impl Link {
         match self {
             // A node runs 512 acquires in 10 ms, so even a full window of `max` attempts completes
             // within the node timeout.
-            Self::Sockets => Bounds { probes: 8, min: 4, initial: 32, max: 512 },
+            Self::Sockets => Bounds { probes: 8, min: 4, initial: 32, max: 512, parallel: 8 },
             // Keep the window fixed at 64 attempts, whose commands fit into one request.
-            Self::Pipelines => Bounds { probes: 16, min: 64, initial: 64, max: 64 },
+            Self::Pipelines => Bounds { probes: 16, min: 64, initial: 64, max: 64, parallel: 65 },
             // An invocation of a Cloudflare Worker has at most six connections at a time, so
             // further requests would spend their node timeout waiting. See "Simultaneous outgoing
             // connections" in <https://developers.cloudflare.com/workers/platform/limits/>.
-            Self::Requests => Bounds { probes: 2, min: 4, initial: 4, max: 64 },
+            Self::Requests => Bounds { probes: 2, min: 4, initial: 4, max: 64, parallel: 5 },
         }
     }
 }
@@ -453,6 +457,21 @@ pub fn max_overtaken(wait: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_distant_link_that_stalls_from_the_start_is_throttled_only_once() {
+        let mut policy = Policy::new(Link::Sockets);
+        let at = |millis| Instant::from_duration(Duration::from_millis(millis));
+        let node_timeout = Duration::from_millis(500);
+
+        policy.on_failure(at(500), Sample { sent_at: at(0), in_flight: 32, node_timeout });
+        let in_flight = policy.limit();
+        assert_eq!(in_flight, 8);
+        policy.on_reply(at(800), Sample { sent_at: at(500), in_flight, node_timeout }, true);
+
+        policy.on_failure(at(1300), Sample { sent_at: at(800), in_flight: 32, node_timeout });
+        assert!(policy.limit() >= 32, "{policy:?}");
+    }
 
     #[test]
     fn a_window_that_jitter_has_emptied_grows_again_on_a_distant_link() {
