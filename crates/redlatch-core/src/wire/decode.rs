@@ -69,7 +69,7 @@ impl fmt::Debug for Value<'_> {
     }
 }
 
-/// The meaning of a value.
+/// A decoded Redis value: either a reply for the lock, or notice that the script is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The reply to hand to the [`Lock`](crate::Lock).

@@ -47,11 +47,11 @@ pub enum Setting {
     FenceRetention,
     /// How many bytes of each name are the client's prefix.
     KeyPrefix,
-    /// 1 for a reader.
+    /// 1 if the lock is shared (a read lock).
     IsShared,
     /// 1 for a *claim*: the short-lived lock with which `once` competes for a run.
     IsClaim,
-    /// 1 for the lock of the client that has won a run of `once`, if that lock's ttl is `keep`.
+    /// 1 if this lock lets its holder run a job of `once`, and its ttl is `keep`.
     IsWinner,
     /// 1 for a single attempt that is not retried after a split vote.
     IsOnlyAttempt,

@@ -77,8 +77,8 @@ fn check_clocks_are_bounded(plan: &Plan) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// Checks that no node votes right after it has lost keys. The restart guard prevents such votes,
-/// but it does not notice an eviction.
+/// Rejects a plan in which a node could vote right after losing keys. The restart guard prevents
+/// such votes, but it does not notice an eviction.
 fn check_data_loss_is_guarded(plan: &Plan) -> Result<(), PlanError> {
     let Plan { profile, shape, faults, .. } = plan;
     for fault in faults.iter().filter(|fault| loses_node_data(fault)) {

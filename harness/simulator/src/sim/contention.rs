@@ -117,7 +117,7 @@ pub struct Measured {
     pub share: f64,
     /// The longest wait for the lock, divided by the time in which each worker has one turn.
     pub longest_wait: f64,
-    /// The fewest turns of any worker, divided by the most.
+    /// Fairness: the lowest number of turns per worker, divided by the highest.
     pub evenness: f64,
     /// Commands sent for each section, by all workers.
     pub commands: f64,

@@ -270,7 +270,7 @@ fn delay_spread(shape: &Shape, retries: u32) -> u64 {
     longest_ms.saturating_sub(delay_min_ms.into()) * MILLISECOND
 }
 
-/// The features that a run adds to the default way of waiting.
+/// Whether a run's waiters may poll, have a command budget, both, or neither.
 #[derive(Clone, Copy)]
 enum Variant {
     Nothing,

@@ -70,7 +70,7 @@ enum Activity {
     Holding(Hold),
 }
 
-/// A lock that a worker holds, and its progress under it.
+/// A held lock, and how far the worker has got with its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Hold {
     token: Token,

@@ -37,7 +37,8 @@ const MAX_NODES: u8 = 9;
 pub struct Subject {
     setup: Arc<Setup>,
     sizes: Sizes,
-    /// The factor by which the times of a plan are multiplied, so that the client can set its ttl.
+    /// The factor that scales a plan's times to a ttl that the client supports. Some clients accept
+    /// only whole seconds.
     scale: Scale,
     /// The features that the client says it has, such as fencing tokens.
     claims: Vec<adapter::Ability>,

@@ -62,7 +62,8 @@ impl Context {
         of_keys.into_iter().chain(self.skipped_trials.iter().cloned()).collect()
     }
 
-    /// Returns the longest stall, if a stall may have decided the run.
+    /// Returns the longest stall. Returns `None` if there was none, or if a client crashed, which
+    /// no stall can explain.
     pub(super) fn suspect_stall(&self) -> Option<Duration> {
         // Ignore stalls if a client has crashed: the crash decides the run, and no stall can cause
         // it.

@@ -283,7 +283,8 @@ impl Endpoint {
         }
     }
 
-    /// Moves a call from its local queue to the lane of retries, with the rest of its wait.
+    /// Moves a call out of its local queue, to wait for a window slot in the retry lane. The call
+    /// keeps its remaining wait time.
     fn move_before_window(&mut self, lock: LockId) {
         let Some(entry) = self.locks.get_mut(&lock) else { return };
         let Some(call) = &mut entry.call else { return };

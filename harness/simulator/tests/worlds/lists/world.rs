@@ -102,7 +102,8 @@ pub(crate) struct Metrics {
     pub(crate) server_checks: u64,
     /// Locks that were refused because two nodes are one server.
     pub(crate) refusals: u64,
-    /// Locks that were lost. The work is shorter than the ttl, so only R20 could cause a loss.
+    /// Locks that were lost. The work is shorter than the ttl, so only the check for conflicting
+    /// node lists (R20) could cause a loss.
     pub(crate) lost: u64,
 }
 

@@ -273,7 +273,9 @@ fn a_reader_comes_in_unless_a_live_writer_is_ahead() {
     }
 }
 
-/// A script scans only `MAX_STEPS` waiters, so it cannot see whether a writer is behind them.
+/// A script scans only `MAX_STEPS` waiters, so it cannot see whether a writer is behind them. Even
+/// with more readers than that, the readers must get the lock once the last writer has left, and
+/// must not starve a waiting writer.
 #[test]
 fn more_readers_than_a_script_sees_follow_the_last_writer_and_starve_no_other() {
     // Returns when the last client of the first group gets the lock for the first time.
