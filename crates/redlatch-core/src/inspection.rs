@@ -124,8 +124,8 @@ enum Old {
 }
 
 impl Replacement {
-    /// Creates the replacement that marks the job of this token's holder as done, for a node that
-    /// lacks [`MARK`](wire::MARK).
+    /// Creates a replacement that turns `token` into the mark of a finished job. Use it on a node
+    /// that lacks the [`MARK`](wire::MARK) script.
     #[must_use]
     pub const fn done(token: Token) -> Self {
         Self { token: token.done(), old: Old::Token(token) }
