@@ -92,10 +92,11 @@ pub struct Policy {
     /// The base latency, without queueing: the lowest `smoothed_nanos` since the link was last
     /// nearly empty. It is `u64::MAX` before the first reply.
     base_nanos: u64,
-    /// Whether the link has a long round trip. It is set once two things hold together: the base
-    /// latency exceeds half the node timeout, and an attempt has succeeded with at least
-    /// `Bounds::parallel` attempts in flight. A high base latency alone could also mean a very slow
-    /// transport.
+    /// The lowest latency of any reply. Unlike `base_nanos`, it never rises.
+    lowest_nanos: u64,
+    /// Whether the link has a long round trip: its latency exceeds half the node timeout, and yet
+    /// many attempts can succeed concurrently. A slow transport would queue them past their
+    /// timeout.
     is_distant: bool,
     /// Since when every reply has been slower than the target latency; `None` if the latest was
     /// not.
@@ -140,10 +141,6 @@ struct Bounds {
     min: u32,
     initial: u32,
     max: u32,
-    /// If this many attempts succeed concurrently although the base latency is high, the latency is
-    /// due to distance: a slow transport would have queued them past their timeout. On sockets it
-    /// equals `probes`, so that a link can prove distant even if it stalls from the start.
-    parallel: u32,
 }
 
 impl Policy {
@@ -155,6 +152,7 @@ impl Policy {
             threshold: INITIAL_THRESHOLD,
             smoothed_nanos: 0,
             base_nanos: u64::MAX,
+            lowest_nanos: u64::MAX,
             is_distant: false,
             slow_since: None,
             newest_replied: Instant::ZERO,
@@ -263,7 +261,7 @@ impl Policy {
         // There are two signs of that. Latency is high although few attempts are in flight
         // (`is_link_empty`). Or it has stayed above the target for longer than any stall lasts,
         // although the window was shrinking (`stays_slow`).
-        let Bounds { probes, min, parallel, .. } = self.link.bounds();
+        let Bounds { probes, min, initial, .. } = self.link.bounds();
         let few = min.max(probes.min(self.size / 2));
         let is_link_empty = sample.in_flight <= few && sample.sent_at >= self.settled_at;
         let grace = nanos(sample.node_timeout).saturating_mul(3);
@@ -272,8 +270,13 @@ impl Policy {
         if is_link_empty || stays_slow || self.smoothed_nanos < self.base_nanos {
             self.base_nanos = self.smoothed_nanos;
         }
-        self.is_distant |=
-            sample.in_flight >= parallel && self.base_nanos > nanos(sample.node_timeout) / 2;
+
+        // A queue on a slow transport can inflate the base latency, so trust it only above the
+        // initial window. A link that stalls from the start never gets that far, because it is
+        // throttled. It proves distant by the lowest latency, which no queue inflates.
+        self.lowest_nanos = self.lowest_nanos.min(latency);
+        let trusted = if sample.in_flight > initial { self.base_nanos } else { self.lowest_nanos };
+        self.is_distant |= sample.in_flight > min && trusted > nanos(sample.node_timeout) / 2;
     }
 
     fn resize(&mut self, now: Instant, sample: Sample, latency: u64, is_limited: bool) {
@@ -430,13 +433,13 @@ impl Link {
         match self {
             // A node runs 512 acquires in 10 ms, so even a full window of `max` attempts completes
             // within the node timeout.
-            Self::Sockets => Bounds { probes: 8, min: 4, initial: 32, max: 512, parallel: 8 },
+            Self::Sockets => Bounds { probes: 8, min: 4, initial: 32, max: 512 },
             // Keep the window fixed at 64 attempts, whose commands fit into one request.
-            Self::Pipelines => Bounds { probes: 16, min: 64, initial: 64, max: 64, parallel: 65 },
+            Self::Pipelines => Bounds { probes: 16, min: 64, initial: 64, max: 64 },
             // An invocation of a Cloudflare Worker has at most six connections at a time, so
             // further requests would spend their node timeout waiting. See "Simultaneous outgoing
             // connections" in <https://developers.cloudflare.com/workers/platform/limits/>.
-            Self::Requests => Bounds { probes: 2, min: 4, initial: 4, max: 64, parallel: 5 },
+            Self::Requests => Bounds { probes: 2, min: 4, initial: 4, max: 64 },
         }
     }
 }
