@@ -43,7 +43,7 @@ const withoutScripts = (scene) => scene.forgetScripts();
 const firstKeyVanishes = (scene) => scene.works.fences.length === 1 && onAllNodes(scene).then(() => scene.set("free"));
 /** The node loses the key, and the holder writes it again. */
 const repaired = (node) => (scene) => scene.set("free", [node]).then(() => onAllNodes(scene));
-const renewed = (node) => (scene) => scene.untilRenewed(node);
+const renewed = (scene) => Promise.all([0, 1, 2].map((node) => scene.untilRenewed(node)));
 const untilWaiter = (scene) => scene.untilWaiter();
 const untilInside = (count) => (scene) => until(`${count} have worked at a time`, () => scene.works.most >= count);
 const beside = (step) => (scene) => scene.begin(step);
@@ -136,7 +136,9 @@ export const table = {
         "a lock that the nodes have lost is reported": { call: lock, work: [key("free")], outcome: "lost" },
         "a renewed lock outlasts nodes that lose it one after the other": {
             call: { ...lock, ttl: 12_000, renewUpTo: HOUR },
-            work: [onAllNodes, repaired(2), renewed(2), repaired(0)],
+            // A probation ends with the first renewal that begins after the client has read the
+            // repair's reply. In a process that stalls, that can be the second one.
+            work: [onAllNodes, repaired(2), renewed, renewed, repaired(0)],
             outcome: "ran",
             leaves: all("free"),
         },
