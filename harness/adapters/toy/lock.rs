@@ -238,7 +238,8 @@ impl Redlock {
     }
 
     /// Implements `Bug::LuckyOnce`. Returns `true` only once across all clients: for the first
-    /// attempt that gets a majority after the fault has lasted for a while.
+    /// attempt that gets a majority after its client has had more than 12 attempts in which some
+    /// node did not reply.
     fn try_luck(&mut self, replies: &[Option<u64>]) -> bool {
         self.incomplete += u64::from(replies.contains(&None));
         let votes = replies.iter().filter(|reply| **reply == Some(1)).count();

@@ -38,7 +38,8 @@ pub(crate) enum Bug {
     NoDriftMargin,
     /// The validity is counted from the last reply, not from the first request.
     ValidityFromReply,
-    /// If an acquire takes longer than the ttl, the validity underflows and becomes very long.
+    /// The validity is always one day. This imitates an underflow, as when an acquire takes longer
+    /// than the ttl.
     EndlessValidity,
     /// An extension succeeds however few nodes confirm it.
     BlindExtension,

@@ -18,8 +18,8 @@ use crate::port::Port;
 
 /// One embedded node.
 ///
-/// All calls take `&self`, take effect before they return, and block for less than a millisecond on
-/// an idle machine.
+/// All calls take `&self`, and take effect before they return. On an idle machine they block for
+/// less than a millisecond, except that `restart` waits for up to 3 s if the port is still in use.
 pub struct Node {
     port: Port,
     shared: Arc<Shared>,
@@ -121,7 +121,7 @@ impl Node {
         machine.clock.jump(elapsed, millis.saturating_mul(NANOS_PER_MILLI as i64));
     }
 
-    /// Returns how far the node's wall clock is ahead, in milliseconds.
+    /// Returns how far the node's wall clock is ahead of true time, in milliseconds.
     #[must_use]
     pub fn clock_offset_ms(&self) -> i64 {
         let machine = self.machine();

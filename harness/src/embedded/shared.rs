@@ -42,7 +42,8 @@ pub enum State {
     Hung,
     /// The node drops commands, as if the network lost every request.
     Deaf,
-    /// The node runs commands but does not reply, as if the network lost every reply.
+    /// The node runs commands but does not reply, as if the network lost every reply. Only
+    /// `SUBSCRIBE` is still confirmed.
     Mute,
     /// There is no process. Connections are refused.
     Down,

@@ -183,7 +183,8 @@ fn paused(node: &dyn Node) {
     let mut answer = [0; 5];
     stream.write_all(b"PING\r\n").expect("some bytes");
     stream.read_exact(&mut [0; 7]).expect("an answer");
-    // Repeat, because a `pause` that returned too early would let only some replies through.
+    // Repeat the check: if `pause` returned too early, a reply would get through in only some of
+    // the rounds.
     for _ in 0..5 {
         node.pause().expect("it can be paused");
         stream.write_all(b"GET x\r\n").expect("the kernel takes it");
@@ -405,7 +406,8 @@ async fn faults(nodes: &[Arc<dyn Node>], network: &Network) {
     {
         let _ = nodes[0].command(&["DEL", "count"]).expect("DEL");
         let mut incr = std::pin::pin!(async {
-            // The same applies to a connection opened before the cut and to one opened during it.
+            // This future first runs after the cut has begun, so it connects during the cut. The
+            // cut affects it just like a connection that was opened earlier.
             ask(free, "INCR count").await
         });
         free.cut(Some(direction));

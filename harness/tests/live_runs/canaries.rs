@@ -215,7 +215,8 @@ fn run_with(adapter: AdapterCommand, scenario: &str, seed: u64) -> Run {
     run_plan(adapter, Scenario::named(scenario).expect("a scenario").plan(seed, SIZES))
 }
 
-/// Performs one run as a campaign does, with longer times if the machine is too slow.
+/// Performs one run through `campaign`, which stretches the plan's times, such as its ttl, if the
+/// machine is too slow.
 fn run_plan(adapter: AdapterCommand, plan: Plan) -> Run {
     let _alone = alone();
     let setup = Setup { backend: Arc::new(Processes::new()), adapter, prefix: "one".to_owned() };

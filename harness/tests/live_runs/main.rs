@@ -1,5 +1,5 @@
 //! Runs of the live harness on real servers. They have a separate binary and run one at a time,
-//! because runs on a busy machine need longer times.
+//! because on a busy machine the harness has to stretch a run's times, such as its ttl.
 
 use std::fs::File;
 

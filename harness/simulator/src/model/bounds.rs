@@ -44,24 +44,25 @@ pub struct Bounds {
     pub tries: [u8; MAX_CLIENTS],
     /// How often each client may call `extend`.
     pub extensions: u8,
-    /// The validity of a lease in ticks. Nodes keep a key for at least as long.
+    /// The validity of a lease in ticks. In a timed model, a key lasts at least as long, unless it
+    /// is released or lost in a crash.
     pub validity_ticks: u8,
-    /// The timing assumption.
+    /// Whether clocks stay within their bounds, and whether timers may fire late.
     pub time: Time,
     /// The initial fence numbers and the proposals, if clients request fences.
     pub fences: Option<Fences>,
-    /// How many nodes crash.
+    /// The maximum number of node crashes. The same node may crash more than once.
     pub crashes: u8,
     /// The data that survives a crash.
     pub keep: Keep,
     /// For how many ticks a node does not vote after a crash. The protocol needs `validity_ticks`;
-    /// [`FOR_GOOD`] means forever.
+    /// [`FOR_GOOD`] means forever. An untimed model ignores this, and has no quarantine.
     pub quarantine_ticks: u8,
-    /// How many requests are delivered twice.
+    /// How many requests may be delivered twice.
     pub requests_twice: u8,
-    /// How many replies are delivered twice.
+    /// How many replies may be delivered twice.
     pub replies_twice: u8,
-    /// How often a client gets an error for a command that may still arrive.
+    /// How many errors the clients may get, in total, for commands that can still arrive.
     pub unknowns: u8,
     /// Whether waiters queue on the nodes, and can be notified at any time (R18 in
     /// `docs/protocol.md`).
@@ -72,7 +73,8 @@ pub struct Bounds {
     pub queues: bool,
     /// Whether a client may cancel a running `acquire`.
     pub cancels: bool,
-    /// State-space reductions, which cannot change the verdict.
+    /// The state-space reductions to use. They do not change the verdict on Redlatch's lock, but
+    /// some are unsound for planted bugs.
     pub reductions: Reductions,
     /// The invariants to check: a subset of [`MODELLED`].
     pub invariants: Vec<Invariant>,

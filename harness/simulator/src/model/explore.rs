@@ -25,7 +25,8 @@ const MIN_PARALLEL_LEVEL: usize = 512;
 pub struct Budget {
     /// The number of threads; `None` for one per core.
     pub threads: Option<NonZeroUsize>,
-    /// The number of states after which the search stops, and is reported as incomplete.
+    /// The search stops, and is reported as incomplete, once it has found more states than this.
+    /// The limit is checked only between levels, so the search can exceed it by a whole level.
     pub max_states: usize,
 }
 
@@ -37,7 +38,7 @@ impl Default for Budget {
     }
 }
 
-/// The outcome of a run.
+/// The outcome of a search: its size, its coverage, and the violation that it found, if any.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Outcome {

@@ -62,7 +62,8 @@ impl std::error::Error for Failure {}
 /// Runs `plan` on `system` and checks every invariant that has to hold under it.
 ///
 /// # Errors
-/// [`Failure`], with the history, if an invariant is violated.
+/// [`Failure`] if the plan is invalid or an invariant is violated. A violation includes the
+/// history.
 pub fn check<S: System>(plan: &Plan, system: &S) -> Result<Outcome, Failure> {
     check_only(plan, system, Invariants::ALL)
 }
@@ -71,7 +72,8 @@ pub fn check<S: System>(plan: &Plan, system: &S) -> Result<Outcome, Failure> {
 /// reports losses late, can still be checked for exclusion.
 ///
 /// # Errors
-/// [`Failure`], with the history, if an invariant is violated.
+/// [`Failure`] if the plan is invalid or an invariant is violated. A violation includes the
+/// history.
 pub fn check_only<S: System>(
     plan: &Plan,
     system: &S,

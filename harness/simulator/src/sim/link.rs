@@ -31,7 +31,8 @@ const COPY_SHIFT: u32 = 24;
 const TRIP_SHIFT: u32 = 28;
 const ORDINAL_SHIFT: u32 = 32;
 
-/// The faults and the progress of messages between one client and one node.
+/// The path between one client and one node: its active faults, and what the simulator remembers
+/// about earlier messages on it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Link {
     pub(super) impairment: Impairment,
@@ -155,7 +156,8 @@ impl<S: System> World<'_, S> {
             delay += choices.straggler_delay.below(settings.max_tail_delay);
         }
 
-        // A cut loses half of the messages, and holds the others back until it ends.
+        // A cut holds messages back until it ends. Without connections, it loses half of them
+        // instead.
         let cut_until = match trip {
             Trip::ToNode => impairment.requests_cut_until,
             Trip::ToClient => impairment.replies_cut_until,
@@ -216,9 +218,10 @@ pub(super) enum Trip {
 /// A message's identity, packed into the two words that are hashed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Identity {
-    /// A series of similar messages on one link.
+    /// The link (client and node), plus either a request's kind and ordinal, or the tag for
+    /// notifications.
     stream: u64,
-    /// The message within that series.
+    /// For a request, the numbers of its acquire and its attempt. For a notification, its ordinal.
     index: u64,
 }
 

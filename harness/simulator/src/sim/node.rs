@@ -1,6 +1,7 @@
 //! A simulated node: its data, its wall clock, its restart guard, and the ways it loses data.
 //!
-//! A node stands for one Redis server. The system under test supplies the cell, `N`.
+//! A node stands for one Redis server. A *cell* is its data for one resource. The system under test
+//! supplies the cell's type, `N`.
 
 use redlatch_core::{Reply, Token};
 

@@ -26,7 +26,8 @@ pub(super) struct SimClient<L> {
     pub(super) clock: Clock,
     /// The clock's drift without a fault, in parts per million.
     pub(super) ppm: i64,
-    /// The latest clock reading that the lock has seen, in nanoseconds.
+    /// The highest reading of `clock` that this process has seen, in nanoseconds. It does not
+    /// decrease when the clock is set back.
     pub(super) latest_reading: u64,
     /// The skew of the wall clock, in microseconds.
     pub(super) wall_skew_us: i64,

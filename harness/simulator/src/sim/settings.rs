@@ -18,11 +18,11 @@ const RESERVATION: u64 = RESERVATION_MS * MILLISECOND;
 /// How long clients may take to reconnect after all faults have ended, in nanoseconds.
 const RECONNECT_TIME: u64 = 3 * SECOND;
 /// The maximum number of queue entries that crashed clients can leave in one queue. Each such entry
-/// wastes one reservation.
+/// can delay a grant by `RESERVATION`, because the node reserves the key for a dead waiter.
 const MAX_CRASHED_WAITERS: u64 = 8;
 /// A queued waiter's longest retry delay, as a multiple of the configured maximum.
 const QUEUED_DELAY_FACTOR: u64 = 5;
-/// How many retries a client gets after all faults have ended.
+/// The number of retries for which `recovery_timeout` allows time, after all faults have ended.
 const RECOVERY_RETRIES: u64 = 60;
 /// A safety factor in `recovery_timeout`. It multiplies the time that the keys and messages left
 /// over from the faults need to disappear.
@@ -359,7 +359,8 @@ fn draw_poller_mask(plan: &Plan) -> Option<u64> {
     Some(if all_poll { u64::MAX } else { mix(plan.seed) })
 }
 
-/// Returns `true` if wall clocks differ by seconds at most.
+/// Returns `true` if no clock's jump or initial skew exceeds `MAX_CLOCK_ERROR_MS`, so that wall
+/// clocks differ by seconds at most.
 ///
 /// If they differ by more, the queue positions that clients choose differ too, and a client whose
 /// position is always the latest starves on a busy lock.

@@ -26,7 +26,7 @@ const LONE_RELEASE_TIMEOUTS: u64 = 4;
 /// The stage of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Anything may fail.
+    /// The plan's faults are injected, and the network may lose, delay and duplicate messages.
     Chaos,
     /// There are no faults. All clients contend for the lock, and each must get it.
     Contend,

@@ -213,7 +213,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Begins an acquire, or postpones it if the lock is still busy with the previous acquire.
+    /// Begins an acquire, or postpones it if the lock is still busy with the previous acquire. Does
+    /// nothing if the stage does not let this client acquire.
     fn acquire(&mut self, client: usize) {
         if !self.may_acquire(client) {
             return;

@@ -62,7 +62,7 @@ pub struct Outcome {
     pub grants: u64,
     /// The names of the faults that began while a lock was held or a message was in flight.
     pub struck: Vec<&'static str>,
-    /// The coverage of the run.
+    /// The situations that occurred in the run, such as a retry or a node crash.
     pub coverage: Coverage,
 }
 

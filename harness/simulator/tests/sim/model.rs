@@ -91,7 +91,8 @@ fn requests_and_clients_that_are_left_out_change_nothing() {
     assert_harmless(&Bounds { crashes: 1, ..Bounds::exclusion(1, 1) }, &off);
 }
 
-/// The canary: a violation is found with and without reductions, and its story is equally short.
+/// The canary: a planted bug is found with and without the `clients` reduction, and its story is
+/// equally short.
 #[test]
 fn a_violation_is_found_whatever_is_left_out() {
     let steps = |reductions| {

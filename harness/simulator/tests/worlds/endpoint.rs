@@ -453,7 +453,8 @@ struct Link {
 struct Run {
     /// The times at which an acquire failed or a lock was lost.
     failed: Vec<u64>,
-    /// How often a lock was held although its token was not on a majority of the nodes.
+    /// How many locks were still valid at their release, although their token was not on a majority
+    /// of the nodes.
     unbacked: usize,
     /// The longest time from a call to the end of its release.
     slowest: u64,

@@ -185,7 +185,7 @@ impl<E> Kernel<E> {
     }
 }
 
-/// Returns the input for a command whose node is down.
+/// Returns the `Reply::Unknown` that a session gets for a command whose node is down.
 pub(crate) fn no_reply<E>(id: CommandId) -> Due<E> {
     Due::Input(Input::Answer(id, Reply::Unknown, Hints::default()))
 }

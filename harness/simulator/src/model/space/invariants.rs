@@ -113,7 +113,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         has_writer && self.beliefs(state).count() > 1
     }
 
-    /// Returns `true` if a node has the key of a client that has nothing in flight.
+    /// Returns `true` if a node has the key of a client whose lock is idle, and which has no
+    /// message in flight.
     fn has_orphaned_key(&self, state: &State) -> bool {
         for &node_id in &state.nodes[..self.bounds.nodes] {
             let Some(token) = self.node(node_id).owner else { continue };

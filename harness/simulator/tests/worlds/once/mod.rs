@@ -14,7 +14,7 @@ use crate::seed::seeds;
 const SEEDS: u64 = 200;
 const RECOVERY: Option<Duration> = Some(Duration::from_secs(10));
 
-/// Cron on eight hosts.
+/// Eight replicas start the job within 2 ms of each other, as under cron.
 const RACE: Scenario = Scenario {
     nodes: 3,
     replicas: 8,

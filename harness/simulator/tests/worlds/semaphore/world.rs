@@ -1,4 +1,4 @@
-//! Calls that search for permits with the drivers' own loop, and their nodes.
+//! Calls that search for permits with `find_permit`, as the real drivers do, and their nodes.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
