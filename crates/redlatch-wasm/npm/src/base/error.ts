@@ -12,7 +12,10 @@ export interface Vote {
      * not replied when the outcome was decided.
      */
     readonly vote: "accepted" | "rejected" | "quarantined" | "failed" | "silent";
-    /** For how many ms the vote stays the same, if the node reported that. */
+    /**
+     * For `rejected`, the ms until the node's key expires, if the node reported that. For
+     * `quarantined`, the ms until the node votes again.
+     */
     readonly remaining?: number;
     /** Why the node failed. Never contains a credential or a token. */
     readonly error?: NodeError;
@@ -34,7 +37,10 @@ export class RedlatchError extends Error {
     }
 }
 
-/** The request is invalid; no command was sent. */
+/**
+ * An argument, an option or the list of nodes is invalid, or the lock cannot do what was asked, as
+ * with `extend` after `release`.
+ */
 export class InvalidRequestError extends RedlatchError {
     override readonly name = "InvalidRequestError";
 }
@@ -49,7 +55,10 @@ export class AcquireError extends RedlatchError {
     declare readonly isDenied?: true;
 }
 
-/** Another client holds the lock, or several clients tried concurrently and none got a majority. */
+/**
+ * Either the lock is held, by another client or by this one, or several clients tried concurrently
+ * and none got a majority.
+ */
 export class ContendedError extends AcquireError {
     override readonly name = "ContendedError";
     /** The time in ms until a majority may be free, according to the nodes' replies. */

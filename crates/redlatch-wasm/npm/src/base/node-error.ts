@@ -29,7 +29,7 @@ export function isDisconnection(error: unknown): boolean {
     return Object(error).isDisconnection === true;
 }
 
-/** The maximum length of an error text. Proxies may return whole web pages. */
+/** An error text is truncated to this length, because proxies may return whole web pages. */
 const MAX_TEXT = 200;
 
 /** The properties that a thrown value may have. */

@@ -4,10 +4,10 @@ import type { TimeSource } from "./clock.js";
 import type { Signal } from "./node.js";
 
 /**
- * Options of a client. All clients of the same nodes must use the same values, except for the lock
- * options. The lock options are defaults: a call can override them, and `once` and `lead` keep
- * their own `wait` and `renewUpTo`. With `renewUpTo` as a default, `acquire` and `tryAcquire` renew
- * their locks too, so a lock that is never released stays for that long.
+ * Options of a client. All clients that compete for the same locks must use the same values, except
+ * for the lock options. The lock options are defaults: a call can override them, and `once` and
+ * `lead` keep their own `wait` and `renewUpTo`. With `renewUpTo` as a default, `acquire` and
+ * `tryAcquire` renew their locks too, so a lock that is never released stays for that long.
  */
 export interface ClientOptions extends Omit<JobOptions, "shared" | "signal"> {
     /**
@@ -17,8 +17,8 @@ export interface ClientOptions extends Omit<JobOptions, "shared" | "signal"> {
      */
     readonly plain?: boolean;
     /**
-     * Keeps a node that may have forgotten locks (because it was restarted or flushed)
-     * from voting for this many ms: the longest ttl that any client uses.
+     * Keeps a node that may have forgotten locks (because it was restarted or flushed) from voting
+     * for this many ms. Set it to the longest ttl that any client uses.
      */
     readonly restartGuard?: number;
     /**
@@ -46,8 +46,8 @@ export interface LockOptions {
     /** Stops waiting when it aborts, and rejects with its reason. */
     readonly signal?: Signal | undefined;
     /**
-     * How long to wait if another client holds the lock. Default: 10 s. With 0 there is one
-     * attempt.
+     * How long to wait if another client holds the lock. Default: 10 s. With 0, the call does not
+     * wait for a holder. It may still retry a few times, for example after a split vote.
      */
     readonly wait?: number;
     /**
@@ -70,7 +70,7 @@ export interface LockOptions {
      * nodes behind HTTP, a third of the ttl, but at most 1.5 s.
      */
     readonly nodeTimeout?: number;
-    /** Fails unless the lock is valid for longer than this. */
+    /** Grants the lock only if it then has more than this much time left. */
     readonly minValidity?: number;
     /**
      * The fraction of the ttl that is reserved for clock drift. Default: 0.01.

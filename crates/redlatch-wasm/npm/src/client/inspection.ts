@@ -28,7 +28,7 @@ export interface Inspection {
 /** The state of a lock on one node. */
 export interface NodeSighting {
     readonly node: string;
-    /** `unknown`: the node did not reply; see `error`. */
+    /** `unknown`: the node did not reply, or replied with an error; see `error`. */
     readonly state: "free" | "taken" | "unknown";
     /** When the key expires, in ms from now. `Infinity` if it never expires. */
     readonly remaining?: number;

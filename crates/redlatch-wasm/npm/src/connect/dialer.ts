@@ -58,8 +58,8 @@ export class Dialer {
     }
 
     /**
-     * Opens a connection, unless an attempt is in flight. Resolves to `true` if this call
-     * connected.
+     * Opens a connection. Does nothing while another attempt is in flight, unless that attempt is
+     * stuck (see `#mayBeForgotten`). Resolves to `true` if this call connected.
      */
     async dial(): Promise<boolean> {
         const newest = this.#attempts.at(-1);

@@ -61,7 +61,9 @@ export const CONNECT_TIMEOUT_MS = 2000;
 const identities = new WeakMap<object, number>();
 let identityCount = 0;
 
-/** Throws if an option has no effect on any of these addresses. @internal */
+/**
+ * Throws if a connection option is invalid, or has no effect on any of these addresses. @internal
+ */
 export function checkUse(addresses: readonly Address[], options: ConnectOptions): void {
     const problem = problemOf(addresses, options);
     if (problem) throw new InvalidRequestError(problem);

@@ -14,7 +14,10 @@ let port: unknown;
 let timers: { readonly start: unknown; readonly areMocks: boolean } | undefined;
 let exitListeners: Set<() => void> | undefined;
 
-/** Sets whether Node.js must stay alive for this `reason`. */
+/**
+ * Sets whether Node.js must stay alive for this `reason`. Needed only with mocked timers, because
+ * real timers keep the process alive anyway.
+ */
 export function keepNode(reason: object, isKept: boolean): void {
     const wasKept = reasons.size > 0;
     if (!wasKept && !hasMockTimers()) return;
@@ -27,7 +30,7 @@ export function keepNode(reason: object, isKept: boolean): void {
     keepProcess(port as Timer, isKept);
 }
 
-/** Keeps Node.js alive until `work` has settled, and returns that promise. */
+/** If the timers are mocked, keeps Node.js alive until `work` has settled. Returns `work`. */
 export function awaited<T>(work: Promise<T>): Promise<T> {
     if (!hasMockTimers()) return work;
 

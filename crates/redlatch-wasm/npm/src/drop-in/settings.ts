@@ -9,7 +9,10 @@ export interface Settings {
     /** The maximum number of retries, or -1 for no limit. */
     readonly retryCount: number;
     readonly retryDelay: number;
-    /** The maximum random deviation from `retryDelay`. At least a quarter of the delay remains. */
+    /**
+     * The maximum random deviation from `retryDelay`. For an acquire, the jitter never reduces the
+     * delay below a quarter of `retryDelay`.
+     */
     readonly retryJitter: number;
     /** `using` requires a duration at least 100 ms longer than this. */
     readonly automaticExtensionThreshold: number;

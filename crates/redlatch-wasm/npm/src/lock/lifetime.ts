@@ -60,7 +60,7 @@ export class Lifetime {
         this.#waitUntil = waitUntil;
     }
 
-    /** Whether the application waits for the lock's remaining work. */
+    /** Whether a caller of `whenSettled` or `afterCleanup` is still waiting. */
     get isAwaited(): boolean {
         return this.#onSettled.length > 0 || this.#afterCleanup !== undefined;
     }
@@ -117,7 +117,10 @@ export class Lifetime {
         else this.#forgetSignal = onAbort(signal, () => this.keepRequest());
     }
 
-    /** Calls `callback` when the lock is released, or after `MAX_RETRY_DELAY` if that is sooner. */
+    /**
+     * Calls `callback` when the lock is released or lost, or after `MAX_RETRY_DELAY` if that is
+     * sooner.
+     */
     afterHold(callback: () => void): void {
         this.#afterHold = () => {
             this.#afterHold = undefined;

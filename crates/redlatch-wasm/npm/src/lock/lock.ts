@@ -23,7 +23,7 @@ export class Lock {
     /**
      * The fencing token: a number that is higher each time the lock changes hands. Store it with
      * what the lock protects, and reject writes with a lower token: such writes come from a client
-     * that has lost the lock.
+     * that has lost the lock. With `shared`, a reader's token may equal the previous holder's.
      *
      * Throws if the lock was acquired with `fence: false`, or by a client with `plain`.
      */

@@ -6,14 +6,15 @@
 import { Burst, soon } from "../base/burst.js";
 
 /**
- * This many writes of a burst are sent immediately. So with only a few concurrent callers, no write
- * is delayed, and their releases are sent even if a signal ends the process in the same tick.
+ * This many writes of a burst are sent immediately, unless the client is busy. So with only a few
+ * concurrent callers, no write is delayed, and their releases are sent even if a signal ends the
+ * process in the same tick.
  */
 const UNCORKED = 8;
 /**
  * The client counts as busy once the commands of a burst have more than this many arguments in
- * total, which equals `UNCORKED` acquires. For the next `BUSY_MS` ms, even the first writes of a
- * burst are buffered.
+ * total, which is as many as `UNCORKED` acquires have. For the next `BUSY_MS` ms, even the first
+ * writes of a burst are buffered.
  */
 const BUSY_ARGS = 112;
 const BUSY_MS = 50;
@@ -42,8 +43,9 @@ let allCorked: Set<Corked> | undefined;
 let hasExitBegun = false;
 
 /**
- * Returns a function to call before each write to the client's socket. The first writes go out
- * immediately. The others follow after the pending microtasks, or when the process exits.
+ * Returns a function to call before each write to the client's socket. Unless the client is busy,
+ * the first writes of a burst go out immediately. The others follow after the pending microtasks,
+ * or when the process exits.
  */
 export function corkOf(client: object): (args: readonly string[]) => void {
     const burst = new Burst();

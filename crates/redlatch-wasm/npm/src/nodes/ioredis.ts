@@ -41,11 +41,11 @@ interface Options {
 }
 
 /**
- * A node that uses an existing ioredis client. There is no need to wait for a command that its
- * queue holds back: a late reply does no harm.
+ * A node that uses an existing ioredis client. The client's offline queue may stay on: a command
+ * that the queue holds back for too long times out, and its late reply does no harm.
  *
- * Give locks a separate client with a `socketTimeout`. On the application's client, that option
- * can make a write run twice.
+ * Give locks a separate client with a `socketTimeout`. On the application's client, that option can
+ * make a write run twice, because ioredis resends all pending commands after the timeout.
  *
  * The node makes a client that is not a cluster reconnect in two cases, at most once in 5 s:
  *

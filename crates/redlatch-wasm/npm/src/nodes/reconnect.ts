@@ -1,6 +1,7 @@
 // Makes an ioredis client reconnect sooner than it would by itself, if its connection is dead or
 // leads to a replica. The application may share the client, and a reconnect ends its `WATCH` and
-// replays its pending commands. So this reconnects only when the need is certain.
+// replays its pending commands. So this reconnects only if the server replies as a replica, or if a
+// long-idle connection leaves our commands without a reply.
 import { sleep } from "../base/clock.js";
 
 /**

@@ -55,7 +55,8 @@ export interface UpstashRedisLike {
 
 /**
  * Creates a node for the Upstash REST API. Given an `@upstash/redis` client, it uses only the
- * address and the token, because that client retries requests.
+ * address and the token. That client retries requests, so with it an acquire could run after its
+ * release.
  */
 export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
     const options =

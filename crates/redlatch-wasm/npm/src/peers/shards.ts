@@ -23,7 +23,7 @@ export class ShardCheck {
     readonly #node: Node;
     /**
      * When the next check is due. A result expires, because the application's client may reconnect
-     * without telling us.
+     * to another server without telling us.
      */
     #dueAt = -Infinity;
     #backoff = MIN_CHECK_PAUSE;

@@ -15,7 +15,7 @@ import { Windows } from "./windows.js";
 export interface Context {
     readonly core: Core;
     readonly options: ClientOptions;
-    /** Whether the client registers its list of nodes. */
+    /** Whether the client stores its node list on the nodes, for `redlatch doctor`. */
     readonly registers: boolean;
     /**
      * Registering the node list takes two rounds of commands. If a lock ends between them, this
@@ -51,7 +51,7 @@ export interface Context {
     readonly notifications: Notifications;
     readonly nodes: readonly Peer[];
     readonly isHttp: boolean;
-    /** Whether the platform counts the requests to the nodes: see `requests.rs`. */
+    /** Whether commands count toward a Worker's limit on subrequests: see `requests.rs`. */
     readonly isMetered: boolean;
     readonly link: Link;
     readonly windows: Windows;

@@ -1,5 +1,5 @@
 // Registers the client's node list for `redlatch doctor`, and detects a server that is listed
-// twice. The module `lists` of the core decides.
+// twice. The core's module `lists` decides when to register, and compares the servers' ids.
 import { keepProcess, wakeAfter } from "../base/clock.js";
 import { LISTS_GRACE, LISTS_TIMEOUT, SETTINGS_KEY } from "../base/constants.js";
 import { InvalidRequestError } from "../base/error.js";

@@ -1,9 +1,10 @@
-// The competition of replicas for one run of a job. `Contest` of the core decides.
+// The competition of replicas for one run of a job. The core's `Contest` chooses each step, and
+// this file carries it out.
 //
 // A replica first takes the run's lock with a short ttl, as a *claim*, so that the keys of a failed
 // attempt expire soon. The winner extends its claim to the full ttl. The other replicas poll the
-// key until a majority shows a winner, or another attempt is due. A `keep` under `MIN_KEEP` needs
-// no claim.
+// key until a majority shows a winner, or another attempt is due. With a `keep` under `MIN_KEEP`, a
+// claim would be too short for distant nodes, so a replica takes the lock with its full ttl.
 import { sleep } from "../base/clock.js";
 import {
     ASK_TIMEOUT,

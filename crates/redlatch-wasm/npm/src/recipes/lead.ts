@@ -15,9 +15,9 @@ import { FOREVER, failureOf, pause } from "./shared.js";
  * ended: the signal that `work` gets aborts before another client leads. Aborting the `signal` of
  * the options lets the next candidate lead immediately.
  *
- * Rejects if the options can never work, or the nodes keep rejecting the client's password or ACL
- * permissions for 5 s. Everything else, such as an outage, ends the leadership but not the
- * candidacy.
+ * Rejects if `work` throws while the lock is still held, if the options can never work, or if the
+ * nodes keep rejecting the client's password or ACL permissions for 5 s. Everything else, such as
+ * an outage, ends the leadership but not the candidacy.
  */
 export async function lead<T>(
     redlatch: Client,

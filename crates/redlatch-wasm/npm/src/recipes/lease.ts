@@ -24,8 +24,9 @@ export interface Lease {
 }
 
 /**
- * Takes the lease out of a lock, for {@link adopt}, `redlatch extend` or `redlatch release`. Until
- * then, the lock is neither renewed nor released. Throws if the lock is not held any more.
+ * Returns a lock's lease, for {@link adopt}, `redlatch extend` or `redlatch release`. From now on,
+ * `lock` is neither renewed nor released, and its keys stay on the nodes until they expire. Throws
+ * if the lock is not held any more.
  *
  * An extension does not change an earlier lease: call `handOver` again, and store the new one.
  */

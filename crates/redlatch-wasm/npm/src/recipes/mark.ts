@@ -1,4 +1,5 @@
-// Records on the nodes that a job is done. `Marking` of the core decides.
+// Records on the nodes that a job is done. The core's `Marking` decides when to send another round,
+// and when to stop.
 //
 // The winner of a run replaces its token by a *mark*, in rounds, until a majority has stored the
 // mark. A node that does not have the token rejects the mark. That node is then *filled*: it gets

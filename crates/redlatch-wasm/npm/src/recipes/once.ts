@@ -25,10 +25,10 @@ export type Outcome<T> =
  * Without `wait`, it waits only during an outage, for 10 s or half of `keep`.
  *
  * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember the
- * run for `keep` ms: longer than replicas can be late, the `wait` included. If `work` throws, or
- * the `signal` aborts before it has ended, another replica that waits or calls later runs the job.
- * If the process crashes, or most nodes crash just as `work` starts, no replica runs the job until
- * `recoverAfter` or `keep` is over.
+ * run for `keep` ms, so make `keep` longer than a replica can be late, including its `wait`. If
+ * `work` throws, or the `signal` aborts before it has ended, another replica that waits or calls
+ * later runs the job. If the process crashes, or most nodes crash just as `work` starts, no replica
+ * runs the job until `recoverAfter` or `keep` is over.
  *
  * Rejects with `LostError` if the lock was lost before `work` was done, and with `BlockedError` if
  * something blocks the run but no majority shows that another client has won the run.

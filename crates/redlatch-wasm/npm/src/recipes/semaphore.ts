@@ -1,4 +1,5 @@
-// Limits how many clients do something concurrently. `Search` of the core decides.
+// Limits how many clients do something concurrently. The core's `Search` chooses each step of
+// finding a permit, and this file carries it out.
 //
 // Each *permit* is a lock. A call tries a random permit, then reads all permits, and tries a free
 // one. Meanwhile it may wait in the nodes' *queues* of some permits. Within a client, only the
