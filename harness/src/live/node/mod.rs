@@ -102,7 +102,7 @@ pub trait Node: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     ///
-    /// If the node lacks [`Ability::Pause`], or is not running.
+    /// If the node lacks [`Ability::Pause`], or is down.
     fn pause(&self) -> Result<(), NodeError>;
 
     /// Resumes a paused server, which then handles the requests that arrived meanwhile.
@@ -196,7 +196,7 @@ pub trait Backend: fmt::Debug {
         self.start(count)
     }
 
-    /// Returns the scenario timing that suits this backend's nodes.
+    /// Returns the pace, which sets the base ttl and node timeout, for this backend's nodes.
     #[doc(hidden)]
     fn pace(&self) -> Pace {
         Pace::Quick

@@ -7,10 +7,11 @@ use redlatch_node::resp::{Item, item};
 
 use super::log::Answer;
 
-/// The maximum length of a string in an [`Answer`]. Tokens are shorter.
+/// `Answer::Text` is truncated to this many bytes. Lock tokens are shorter, so they stay whole.
 const MAX_TEXT_BYTES: usize = 256;
 
-/// Limits on the nesting and the length of arrays. Lock scripts return flat, short arrays.
+/// Limits on the nesting and the length of arrays. A reply that exceeds either becomes
+/// `Answer::Other`. Lock scripts return flat, short arrays.
 const MAX_DEPTH: usize = 4;
 const MAX_ITEMS: usize = 1_000;
 

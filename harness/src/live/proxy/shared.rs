@@ -32,7 +32,7 @@ pub(crate) struct LinkId {
     pub(crate) node: usize,
 }
 
-/// State that the API's threads and the network's thread share.
+/// State that a `Link`, which any thread may use, shares with its tasks on the network's thread.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) id: LinkId,

@@ -80,9 +80,9 @@ impl FaultPool {
     /// Chooses the classes of harsher faults that one plan may contain, based on the features that
     /// the client declares.
     fn draw_tolerated(&self, rng: &mut Rng) -> Tolerated {
-        // Give each plan either data loss or clock faults, never both. Fencing tokens stay in order
-        // if nodes lose their data, or if clocks are wrong and keys vanish early, but not if both
-        // happen.
+        // Unless the scope is `Strict`, give each plan either data loss or clock faults, never
+        // both. Fencing tokens stay in order if nodes lose their data, or if clocks are wrong and
+        // keys vanish early, but not if both happen.
         let prefers_data_loss = rng.bool();
         let claims = match &self.scope {
             Scope::Claimed(claims) => claims,

@@ -29,7 +29,8 @@ const FAULTS_PER_PLAN: RangeInclusive<usize> = 2..=4;
 const MIN_CLIENTS: u8 = 2;
 
 /// Returns plans of two to four faults that overlap, which every Redlock client should survive.
-/// In half of them, a node hangs for longer than a call may take, and locks must still be granted.
+/// With three or more nodes, half of the plans make a node hang for longer than a call may take,
+/// and require that locks are still granted.
 ///
 /// Shrinking leaves out faults and clients. A plan takes seconds on real servers, so it does not
 /// search for the shortest durations.

@@ -67,7 +67,7 @@ impl Subject {
         // The adapter reports its features, and which ttls and how many servers it can use.
         let (hello, limits) = on_own_thread(|| run::introduce(&backend, nodes, &adapter))?;
         let nodes = if limits.is_one_server { 1 } else { nodes };
-        // The pace is the default timing that suits these servers.
+        // The pace sets the base ttl and node timeout that suit these servers.
         let pace = backend.pace();
         // The prefix keeps the names of concurrent tests distinct, for example the names of report
         // folders.
@@ -284,7 +284,7 @@ fn combine_verdicts(verdicts: Vec<Result<Run, RunError>>) -> Result<Vec<Run>, Ru
 }
 
 /// Tells the user on standard error that `run` has passed, with the first warning of each kind and
-/// the skipped checks.
+/// the skipped checks. Prints nothing for an untested run, which `verdict_of` has reported.
 fn show_pass(run: &Judged) {
     if let Verdict::Untested(_) = run.verdict(Rigor::Declared) {
         return;

@@ -63,7 +63,8 @@ pub struct Rehearsed {
     pub has_used_nodes: bool,
     /// How many rounds of faults took effect.
     pub rounds: usize,
-    /// A sentence about what the servers did while the program ran.
+    /// A sentence that says how often and for how long the faults were injected, and whether they
+    /// were over when the program ended.
     pub servers: String,
     /// For how long the program ran after the faults had first begun.
     pub time_since_first_fault: Duration,
@@ -95,7 +96,8 @@ struct Exit {
     at: Duration,
 }
 
-/// Runs the program until it ends. The faults begin when it first uses a node, and are repeated.
+/// Runs the program until it ends, and injects the faults in rounds. The first round waits until
+/// the program uses a node or, for some faults, until it requests or holds a lock.
 ///
 /// # Errors
 /// If the nodes or the program do not start, or a fault cannot be injected.

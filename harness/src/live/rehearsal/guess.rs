@@ -17,7 +17,8 @@ const MAX_TOKEN_BYTES: usize = 256;
 /// The smallest number that counts as a token. Smaller ones may be amounts or timestamps.
 const MIN_NUMERIC_TOKEN: f64 = 1e16;
 
-/// Commands whose first argument is not a key. Even the pattern `*` must not match a password.
+/// Commands whose first argument is not a key. Without this list, the pattern `*` for locks would
+/// match the password in `AUTH`.
 const KEYLESS_COMMANDS: [&str; 11] = [
     "AUTH",
     "HELLO",

@@ -136,8 +136,8 @@ impl<'a> Holders<'a> {
     /// Returns the first overlap that proves a bug in the lock, or else the first of any kind.
     ///
     /// `excused_since` is the time from which a fault may have destroyed the lock. An overlap that
-    /// begins at or after that time is blamed on the fault. With `None`, every overlap is blamed on
-    /// the lock.
+    /// begins at or after that time is blamed on the fault. With `None`, none is. Any other overlap
+    /// is blamed on the lock, unless the program may have removed the key on purpose.
     pub(super) fn find_overlap(
         &self,
         keys: &[String],
@@ -313,7 +313,8 @@ fn collect_tokens<'a>(
 }
 
 impl Token<'_> {
-    /// Returns when the first node had the token. Every stored value has appeared at least once.
+    /// Returns when the token was first seen on any node. Every stored value has appeared at least
+    /// once.
     fn first_seen(&self) -> Duration {
         self.stored.appearances[0].at
     }

@@ -36,7 +36,8 @@ impl Output {
         Ok(())
     }
 
-    /// Waits for the pipes to end, and returns plain text without secrets.
+    /// Waits up to `MAX_DRAIN` for the pipes to close, and returns the tail as plain text without
+    /// secrets.
     pub(super) fn finish(self) -> String {
         let deadline = Instant::now() + MAX_DRAIN;
         while self.is_copying() && Instant::now() < deadline {

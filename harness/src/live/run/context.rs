@@ -49,7 +49,8 @@ impl Context {
         self.outputs.is_empty()
     }
 
-    /// Returns `true` if `finding` is reliable, although libfaketime may have broken the client.
+    /// Returns `false` if the run faked wall clocks and `finding` could be a side effect of
+    /// libfaketime, which breaks some clients' timers.
     pub(super) fn can_judge(&self, finding: &Finding) -> bool {
         self.skew.as_ref().is_none_or(|skew| skew.can_judge(finding))
     }

@@ -162,7 +162,8 @@ impl Judged {
     }
 
     /// Returns why the run tested too little, even if it has also failed. Returns `None` for a run
-    /// with faked wall clocks, because libfaketime may have broken the client.
+    /// with faked wall clocks: libfaketime may have broken the client, so such a run counts as
+    /// untested rather than unknown.
     #[must_use]
     pub fn unknown(&self) -> Option<&str> {
         if self.plan.has_skew() { None } else { self.doubt.as_ref().map(Doubt::why) }

@@ -92,8 +92,9 @@ impl Skew {
         }
     }
 
-    /// Returns `true` if the client is to blame for `finding`, even if libfaketime has broken its
-    /// timers.
+    /// Returns `false` if `finding` could be a side effect of libfaketime, which breaks some
+    /// clients' timers. A safety violation always counts. A late write or a key that outlives its
+    /// ttl counts only if the clients have otherwise worked.
     pub(super) const fn can_judge(&self, finding: &Finding) -> bool {
         match finding.problem {
             Problem::Violated => true,

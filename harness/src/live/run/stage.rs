@@ -146,7 +146,8 @@ impl<'a> Stage<'a> {
         drop(polling.await);
     }
 
-    /// Starts the clients as the scenario requires. Also returns their hello.
+    /// Starts the clients, during a partition if the scenario tests that. Also returns the first
+    /// client's description of itself.
     async fn start_clients(&self) -> Result<(Vec<Adapter>, Hello), RunError> {
         let clients = usize::from(self.plan.shape.clients);
         match self.scenario.focus {
@@ -629,9 +630,9 @@ fn affects_grants_from(fault: &Fault) -> Duration {
 
 /// The threads that watch the keys on the nodes, and detect stalls of the harness and its proxies.
 ///
-/// A run has four sources. Workers record the clients' calls, the proxies log their commands, a
-/// `Watch` polls the keys on the nodes, and a `Pulse` notices stalls. The judge's input goes into a
-/// `Record`, and the rest into a `Context`.
+/// A run is observed in four ways. Workers record the clients' calls, the proxies log their
+/// commands, a `Watch` polls the keys on the nodes, and a `Pulse` notices stalls. The judge's input
+/// goes into a `Record`, and the rest into a `Context`.
 struct Observers {
     watch: Watch,
     pulse: Pulse,

@@ -180,7 +180,7 @@ enum Timing {
     LongLocks,
     /// Locks outlive the restart of a node, even on a busy machine.
     Restart,
-    /// Locks live for [`HUNG_TTL_MS`].
+    /// The ttl is at least [`HUNG_TTL_MS`].
     HungNodes,
 }
 
@@ -230,7 +230,8 @@ impl Scenario {
         }
     }
 
-    /// Returns whether a plan describes the whole scenario, so that the simulator can run it.
+    /// Returns whether a plan describes the whole scenario, so that the simulator can run it. A
+    /// plan cannot describe clients that start during a partition.
     #[doc(hidden)]
     #[must_use]
     pub fn is_all_in_plan(&self) -> bool {

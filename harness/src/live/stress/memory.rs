@@ -52,7 +52,8 @@ impl Memory {
     pub const FOR_ACQUIRE: u64 = 64;
     /// The tolerated heap growth per client, in bytes.
     ///
-    /// This is the buffer of one connection, because a client opens up to two for each node.
+    /// This is the size of one connection's buffer. A client opens connections on demand, up to two
+    /// for each node, so it may still add one after the warm-up.
     pub const FOR_CLIENT: u64 = 8 << 10;
 
     /// Evaluates a run of length `lasts`. Without samples after the warm-up, all values are 0.

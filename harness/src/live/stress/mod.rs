@@ -117,7 +117,7 @@ pub struct Counts {
     pub grants: u64,
     /// Acquires that failed because another client held the lock.
     pub contended: u64,
-    /// Acquires that got no majority of nodes, or not in time.
+    /// Acquires that failed for any other reason, such as too few nodes replying in time.
     pub unavailable: u64,
     /// Acquires that were dropped before they ended.
     pub dropped: u64,
@@ -133,7 +133,7 @@ pub struct Counts {
     pub writes: u64,
     /// Late writes that the resources rejected because of a stale fencing token.
     pub rejected_writes: u64,
-    /// Checks that a majority of the nodes stores a held lock.
+    /// How often the test has checked that a majority of the nodes stores a held lock.
     pub looks: u64,
     /// The allocated heap of the clients' process, in bytes; 0 if it cannot be measured.
     pub heap: u64,

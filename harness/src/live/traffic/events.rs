@@ -142,7 +142,8 @@ pub(super) fn event(at: Duration, process: Process, what: What) -> Event {
     Event { time: nanos(at), process, what }
 }
 
-/// Classifies the reply to any script. Nil and 0 mean that the call was rejected.
+/// Guesses from the reply whether a node accepted a command or script. Nil and 0 count as rejected,
+/// and so does an array whose first element is 0 or negative.
 pub(super) fn classify_reply(reply: Option<&Answer>) -> Answered {
     match reply {
         None | Some(Answer::Error(_)) => Answered::Unknown,

@@ -13,8 +13,8 @@ use crate::live::record::FaultRecord;
 use crate::plan::{FaultKind, Target};
 
 impl Traffic<'_> {
-    /// Describes the effect of a pause, a cut or a delay, such as how many commands it hit. Returns
-    /// `None` if it hit none, and for any other kind of fault.
+    /// Describes the effect of a pause, a cut or a delay of nodes or links, such as how many
+    /// commands it hit. Returns `None` if it hit none, and for any other fault.
     pub(in crate::live) fn evidence(&self, fault: &Fault, record: &FaultRecord) -> Option<String> {
         let during: Range<Duration> = record.began?..record.ended?;
         // Skip faults of a client, whose effect is recorded when they are injected.

@@ -30,7 +30,8 @@ const READS: [&str; 6] = ["GET", "HGET", "EXISTS", "TTL", "PTTL", "WATCH"];
 type ForeignWrite = (Duration, String);
 
 impl Traffic<'_> {
-    /// Returns all changes that a client made to another client's key, in order of time.
+    /// Returns the changes that a client made to another client's key, in order of time. A change
+    /// is left out unless the log and the polls show which client made it.
     pub(in crate::live) fn foreign_writes(&self, record: &Record) -> Vec<ForeignWrite> {
         let intervals = self.key_intervals();
 

@@ -77,7 +77,7 @@ pub(in crate::live) struct OutageStart {
 }
 
 impl OutageStart {
-    /// Waits until client 0 calls `announce_holder`.
+    /// Waits until client 0 calls `announce_holder`, or `max_wait` has elapsed.
     pub(in crate::live) async fn wait_for_holder(&self, max_wait: Duration) {
         self.is_waiting.send_replace(true);
 

@@ -16,7 +16,7 @@ pub(in crate::live) struct Output {
     pub(in crate::live) fatal_error: Option<String>,
     /// When the client crashed. `None` if it has not crashed, or if the harness has killed it.
     pub(in crate::live) crashed_at: Option<Duration>,
-    /// Whether the client has held a lock until it expired.
+    /// Whether the worker has decided for at least one lock to hold it until it expires.
     pub(in crate::live) has_held_until_expiry: bool,
 }
 

@@ -361,7 +361,8 @@ pub(super) struct RoundLog {
 }
 
 impl RoundLog {
-    /// Returns a sentence about the faults up to the time `end`.
+    /// Returns a sentence that says how many rounds there were, how long they lasted in total, and
+    /// whether the last was over at `end`, when the program exited.
     pub(super) fn describe(&self, faults: &[Fault], end: Duration) -> String {
         let (Some(last), Some(fault)) = (self.spans.last(), faults.first()) else {
             return "The servers were healthy all the time".to_owned();

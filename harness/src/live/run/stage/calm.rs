@@ -169,7 +169,8 @@ impl Stage<'_> {
         join_all(rules.rev().map(async |rule| (rule, self.test_holder(rule, ttl).await))).await
     }
 
-    /// Tests one rule of renewal. A failure is reported only if a later attempt fails too.
+    /// Tests one rule of renewal. A failure that `Rule::should_retry` selects, because a stall may
+    /// have caused it, is reported only if a later attempt fails too.
     async fn test_holder(&self, rule: &Rule, ttl: Duration) -> RuleResult {
         let first = self.attempt(rule, 1, ttl).await;
         if !rule.should_retry(&first) {
