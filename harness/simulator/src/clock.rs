@@ -40,7 +40,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Creates a clock that reads `reading` at the beginning and is off by `ppm` of true time.
+    /// Creates a clock that reads `reading` at true time 0, and drifts by `ppm`.
     #[must_use]
     pub fn new(reading: u64, ppm: i64) -> Self {
         // `set_rate` fills in the rate and its inverse.

@@ -169,7 +169,7 @@ pub enum What {
         token: TokenName,
         /// Its fence; 0 for none.
         fence: u64,
-        /// The expected end of the lease.
+        /// The end of the lease, unless the client's clock jumps or changes its rate.
         until: TrueTime,
     },
     /// An attempt failed, and another follows.
@@ -182,7 +182,7 @@ pub enum What {
     Extended {
         /// The holder's token.
         token: TokenName,
-        /// The expected end of the lease.
+        /// The end of the lease, unless the client's clock jumps or changes its rate.
         until: TrueTime,
     },
     /// An extension did not reach a majority.

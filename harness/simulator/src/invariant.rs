@@ -117,7 +117,7 @@ invariants! {
     /// I11: every operation ends by its deadline.
     ///
     /// An acquire ends immediately if most nodes deny access. It stays within its budget of
-    /// commands, not counting extensions, repeated seals, and releases of late acceptances.
+    /// commands, not counting extensions, seals, repairs, and releases of late acceptances.
     Termination "termination" needs []
     "Every operation must end by its deadline."
 

@@ -48,7 +48,7 @@ struct PendingAcquire {
     began: Duration,
 }
 
-/// Tolerances for clients that are observed from outside.
+/// The timing errors to allow for when real clients are observed from outside.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tolerance {
     /// The maximum delay with which a grant may be recorded.
@@ -262,7 +262,7 @@ fn describe_fence(fence: Option<u64>) -> String {
     fence.map_or_else(|| "no fence".to_owned(), |fence| format!("fence {fence}"))
 }
 
-/// The state of a node, as far as it matters to the holder of a lock.
+/// Whether a node *backs* the holder of a lock, so that no rival can get the node's vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Backing {
@@ -274,7 +274,8 @@ pub enum Backing {
     OtherKey,
 }
 
-/// Judges whether these nodes back `client`, which holds the lock of resource number `resource`.
+/// Judges whether a majority of `nodes` backs `client`, which holds the lock of resource number
+/// `resource`.
 #[must_use]
 pub fn judge_backers(resource: usize, client: usize, nodes: &[Backing]) -> Option<Broken> {
     let not_backing = nodes.iter().filter(|node| **node != Backing::Backs).count();

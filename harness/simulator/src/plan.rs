@@ -44,14 +44,15 @@ pub const VERSION: u32 = 1;
 #[serde(rename_all = "snake_case")]
 pub enum Profile {
     /// Faults stay within the protocol's assumptions: clocks drift within the allowance, and a node
-    /// that loses data has a restart guard. All invariants hold.
+    /// that loses data has a restart guard. All invariants are checked, except that some of those
+    /// about fences are skipped if nodes may lose their fence numbers.
     #[default]
     Synchronous,
     /// Nodes lose keys and have no restart guard. The fences of grants that are far apart in time
     /// are still in order.
     Lossy,
-    /// Clocks jump, stop and race, and nodes also lose data. The invariants about fences and the
-    /// resource hold if nodes keep their fence numbers.
+    /// Clocks jump, stop and race, and nodes also lose data. The invariants about fences (except
+    /// I5) and the resource hold if nodes keep their fence numbers.
     Asynchronous,
 }
 
@@ -194,7 +195,8 @@ impl Plan {
         assume::check(self)
     }
 
-    /// Returns `true` if some node may lose a fence number that still matters.
+    /// Returns `true` if a node may lose a fence number before its clock has passed that number, or
+    /// while a client relies on the number.
     pub(crate) fn forgets_fences(&self) -> bool {
         assume::forgets_fences(self)
     }

@@ -46,12 +46,13 @@ pub trait System {
     /// Creates a node's state for a resource that was never locked.
     fn node(&self) -> Self::Node;
 
-    /// Changes the parameters of the client with this number.
+    /// Returns the settings for the client with this number. Override it to change `config` for
+    /// some clients, for example to make them readers.
     fn configure(&self, _client: usize, config: Config) -> Config {
         config
     }
 
-    /// Returns the environment of clients and nodes in the simulator.
+    /// Returns how the simulator's resources, nodes and network behave for this system.
     fn environment(&self) -> Environment {
         Environment::CORRECT
     }
@@ -67,7 +68,8 @@ pub trait System {
     }
 }
 
-/// The environment of clients and nodes in the simulator.
+/// The behaviour of the simulated world around a lock: the resource's check of fences, the nodes'
+/// quarantine and correction of timestamps, and the kind of network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Environment {
     /// Whether a resource that checks fences rejects fences below the largest that it has seen.
@@ -102,8 +104,8 @@ pub trait Request: Copy + Debug {
     fn connection(&self) -> u32 {
         0
     }
-    /// Returns the request with the client's timestamps corrected, as by a node whose wall clock
-    /// shows `now`.
+    /// Returns the request with its proposed fence, a timestamp, corrected as a node would: if it
+    /// is too far from the node's wall clock, `now`, it is replaced with `now`.
     #[must_use]
     fn with_correct_proposal(self, now: WallMillis) -> Self {
         let _ = now;
@@ -223,7 +225,7 @@ pub enum Input<R> {
     Timeout,
 }
 
-/// The outputs that follow from an input.
+/// The requests and events that a client's lock produces for one input.
 #[derive(Debug)]
 pub struct Outbox<R> {
     /// Each request, with the index of its destination node.
@@ -264,7 +266,7 @@ pub trait Node: Copy + Debug + PartialEq {
     /// Runs one request atomically, at `now` on the node's wall clock. A node with a queue notifies
     /// the waiter for which it reserves the key.
     fn apply(&mut self, now: WallMillis, request: &Self::Request, notify: Notify<'_>) -> Reply;
-    /// Adds the node's time and the client's queue position to a request that has just run. The
+    /// Adds the node's time and a poller's status in the queue to a request that has just run. The
     /// client gets the request back with the reply.
     #[doc(hidden)]
     fn add_hints(&self, _now: WallMillis, _request: &mut Self::Request) {}

@@ -70,7 +70,7 @@ pub struct Planted {
     pub lock: LockBug,
     /// The bug in each node.
     pub node: NodeBug,
-    /// The environment of clients and nodes in the simulator.
+    /// The behaviour of the simulator's resources, nodes and network, which can have a bug too.
     pub environment: Environment,
 }
 

@@ -39,7 +39,8 @@ pub enum Seen {
     Often,
 }
 
-/// The cheapest place in which a bug is found.
+/// Where the harness looks for a bug: the model checker or the simulator, whichever finds it more
+/// cheaply.
 #[derive(Clone, Copy, Debug)]
 pub enum Place {
     /// The exhaustive model, within these bounds.
@@ -61,8 +62,8 @@ impl Place {
 
 /// A row in a table of bugs.
 ///
-/// It differs from [`PlantedBug`] only in `system`, which can also be a session or a reader-writer
-/// lock. Changing the type of the public field would be a breaking change.
+/// It differs from [`PlantedBug`] only in `system`, which can also be a session, a reader-writer
+/// lock or a repair. Changing the type of the public field would be a breaking change.
 #[derive(Clone, Copy)]
 pub(super) struct Entry {
     pub(super) id: &'static str,
@@ -156,7 +157,7 @@ impl EntryBuilder {
 
 /// The number of plans in which the simulator looks for a bug.
 const SEEDS: u64 = 5_000;
-/// Plans in which all assumptions hold, so that every invariant is checked.
+/// Plans that keep the assumptions about clocks and keys, so that any invariant can be checked.
 pub(super) const SYNCHRONOUS_SIMULATION: Place = Place::Simulator(Profile::Synchronous, SEEDS);
 /// Plans that break the assumptions about clocks and keys, so that only fences protect a resource.
 pub(super) const ASYNCHRONOUS_SIMULATION: Place = Place::Simulator(Profile::Asynchronous, SEEDS);

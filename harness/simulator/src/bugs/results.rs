@@ -61,9 +61,10 @@ pub enum Evidence {
 pub struct Row {
     /// The bug.
     pub bug: &'static PlantedBug,
-    /// The verdict of the invariant that should find it.
+    /// The result of the search in which the expected invariant must find the bug.
     pub verdict: Verdict,
-    /// The verdict of all other invariants; `None` unless they are expected to miss the bug.
+    /// The result of a second search, with all other invariants; `None` unless they are expected to
+    /// miss the bug.
     pub others: Option<Verdict>,
 }
 
@@ -114,7 +115,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns the rows of bugs that were missed, or found by the wrong invariant.
+    /// Returns the rows of bugs that were missed, found by a wrong invariant, or whose search was
+    /// inconclusive.
     pub fn unexpected(&self) -> impl Iterator<Item = &Row> {
         self.rows.iter().filter(|row| !row.is_as_expected())
     }

@@ -170,7 +170,7 @@ fn is_attempt_allowed(limits: &Limits, number: u32, waited: u64) -> bool {
     number <= guaranteed_attempts || waited <= limits.max_wait.saturating_add(ROUNDING_SLACK)
 }
 
-/// The checker's view of the session of a client's latest acquire.
+/// The denials of access and the count of commands in a client's latest acquire.
 #[derive(Debug, Default)]
 pub(super) struct SessionView {
     /// The nodes that denied access in their latest reply.

@@ -94,7 +94,8 @@ impl Checker {
         changed
     }
 
-    /// Checks that too few nodes replied to an acquire that failed for lack of a quorum.
+    /// Checks that an acquire fails with `NoQuorum` only if fewer than a majority of nodes could
+    /// vote.
     fn check_quorum(&mut self, client: usize, now: TrueTime, tally: &Tally) {
         let view = &self.clients[client];
         let unavailable = tally.unknown.union(view.session.denied);

@@ -145,14 +145,15 @@ impl Checker {
         self.check_fence_is_stored(nodes, client, now, &lease.token, fence);
     }
 
-    /// Checks that the fence is new (I3).
+    /// Checks that the fence was not granted before, unless both grants went to readers (I3).
     fn check_unique(&mut self, now: TrueTime, grant: &Grant) {
         let duplicate = self.fences[self.resource_of(grant.client)].judge_unique(grant);
         self.report(now, grant.client, duplicate);
     }
 
     /// Checks that the new fence exceeds the client's `floor`, a fence from before its acquire
-    /// began (I4). Also checks that it exceeds all fences that rivals were granted so far (I5).
+    /// began (I4); two readers may have the same fence. Also checks that it exceeds all fences that
+    /// rivals were granted so far (I5).
     fn check_order(&mut self, now: TrueTime, grant: &Grant) {
         let view = &self.clients[grant.client];
         let fences = &self.fences[view.resource];
@@ -257,7 +258,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a new reader's `fence` equals the fence of all current readers.
+    /// Checks that a new reader's `fence` equals the fence of each current reader. It may exceed
+    /// the fence of a reader that has lost a key.
     fn check_readers_share_fence(
         &mut self,
         nodes: &impl Nodes,

@@ -41,7 +41,7 @@ pub(super) struct Limits {
     pub(super) max_attempts: u32,
     /// How long an acquire may retry; `u64::MAX` for no limit.
     pub(super) max_wait: u64,
-    /// Whether the application has asked for one attempt.
+    /// Whether the application has asked for one attempt, or for a wait of 0.
     pub(super) tries_once: bool,
     pub(super) node_timeout: u64,
     pub(super) max_release_time: u64,

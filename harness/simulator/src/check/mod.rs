@@ -60,7 +60,7 @@ pub trait Nodes {
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool;
     /// Returns the node's wall clock, in milliseconds.
     fn wall(&self, node: usize, at: TrueTime) -> u64;
-    /// Returns the node's fence for `resource`.
+    /// Returns the node's fence number for `resource`, or 0 if there is none.
     fn fence(&self, node: usize, resource: usize) -> u64;
 }
 

@@ -45,7 +45,8 @@ pub(crate) enum Handled {
     /// A node has replied to a request.
     Answer {
         answer: Answer,
-        /// Whether the lock received the reply; `false` if the connection or session has ended.
+        /// Whether the lock received the reply; `false` if the client discarded it, as a duplicate
+        /// or because the connection or session has ended.
         is_taken: bool,
     },
     /// The application has seen its lease expire.
@@ -129,7 +130,8 @@ impl Checker {
         }
     }
 
-    /// Records what the lock learns from a reply: that a key is gone, or that access is denied.
+    /// Records what the lock learns from a reply: that its key was released, or that access is
+    /// denied.
     ///
     /// Also records the replying node, because the events that this reply triggers may not include
     /// its vote yet.

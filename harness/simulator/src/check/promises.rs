@@ -22,7 +22,7 @@ pub(super) struct Promises {
     by_node: [Promise; MAX_NODES],
 }
 
-/// One node's statements about the key.
+/// One node's promise to keep the key, and its probation, if it was sent a repair.
 #[derive(Clone, Copy, Debug, Default)]
 struct Promise {
     /// The time until which the node has promised to keep the key; `None` if no promise is in
@@ -172,7 +172,7 @@ impl Checker {
 }
 
 impl ClientView {
-    /// Returns how much longer the client's lease has to last.
+    /// Returns how much longer the client's lease has to last, given the promises of a majority.
     fn guaranteed_time_left(&self, client_time: u64) -> u64 {
         let promised = self.attempt.promises.time_left(self.limits.majority, client_time);
         if self.limits.must_connect {

@@ -36,7 +36,8 @@ pub struct Command {
     pub(super) time: Option<WallMillis>,
     /// Whether the node replaced the client's timestamp with its own time.
     is_corrected: bool,
-    /// The client's position in the node's queue; `None` unless the client polls.
+    /// The client's status in the node's queue, such as how many waiters are ahead of it; `None`
+    /// unless the client polls.
     pub(super) standing: Option<Standing>,
 }
 
@@ -154,7 +155,7 @@ pub(super) fn encode_reply(command: &Command, op: &Op, reply: &Reply) -> Vec<u8>
     if *reply == Reply::Unknown {
         return b"-ERR the script was stopped\r\n".to_vec();
     }
-    // Only a waiter that polls gets a standing: its position in the queue.
+    // Only a waiter that polls gets a standing: its status in the queue.
     if let Some(standing) = command.standing {
         return encode_standing(standing).encode();
     }

@@ -35,13 +35,13 @@ impl Servers {
         Self { majority, bugs: AnswerBugs::new(bug), ..Self::default() }
     }
 
-    /// Closes connections that the client has not used for a while.
+    /// Closes the connections that have no subscription, and have been idle for `MAX_IDLE`.
     pub(super) fn close_idle(&mut self, now: Instant) {
         self.connections.retain(|connection| !connection.has_timed_out(now));
     }
 
-    /// Receives what the client has sent, and passes it on. Returns whether a socket was full, so
-    /// that the client may have more to send.
+    /// Accepts new connections, and passes the client's commands to the simulator. Returns whether
+    /// a socket was full, so that the client may have more to send.
     pub(super) fn receive(
         &mut self,
         now: Instant,

@@ -14,7 +14,8 @@ use redlatch_core::wire::Dialect;
 
 use crate::plan::{Fault, FaultKind, Keep, Plan, PlanError, Profile, Shape, Target};
 
-/// The error that a node tolerates in a client's clock.
+/// How far a client's proposed fence, which is its wall-clock time, may be from a node's clock.
+/// Beyond that, the node uses its own clock instead.
 const TOLERATED_CLOCK_ERROR_MS: u64 = 250;
 const ROUNDING_MS: u64 = 1;
 /// If two grants are further apart than this gap plus the skew between nodes, the clocks alone keep
@@ -27,8 +28,8 @@ pub(super) const READER_CLOCK_ORDER_GAP_MS: u64 = CLOCK_ORDER_GAP_MS + 1_000;
 
 /// How long nodes keep fence numbers, in milliseconds.
 pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
-/// Half of the fence retention. If clock jumps add up to this much, a fence number may expire while
-/// it still matters.
+/// Half of the fence retention. If clock jumps add up to this much, a fence number may expire
+/// before the node's clock has passed it, or while a client relies on it.
 const FENCE_EXPIRING_JUMP_US: u64 = FENCE_RETENTION_MS * 1_000 / 2;
 
 /// Returns an error that names the first assumption that `plan` breaks.

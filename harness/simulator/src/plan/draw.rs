@@ -26,7 +26,8 @@ const DAY_US: u64 = DAY_MS as u64 * 1_000;
 const SLOWEST_PPM: i64 = -999_999;
 /// In the asynchronous profile, a faulty clock drifts this many times as much as the others.
 const FAULTY_RATE_FACTOR: i64 = 3;
-/// The longest fault and the longest ordinary clock jump, in ttls. Both can outlast any lease.
+/// The longest fault and the longest clock jump (other than a jump by days), in ttls. Both can
+/// outlast any lease.
 const MAX_FAULT_TTLS: u64 = 3;
 /// The smallest delay of a slow or reordering link.
 const MIN_DELAY_US: u64 = 100;
@@ -259,8 +260,9 @@ fn draw_network(dice: &mut Dice, latency_us: u32, ttl_ms: u32) -> Network {
     }
 }
 
-/// Returns the maximum drift of one clock. Except in the asynchronous profile, that is half of the
-/// lock's allowance `drift_ppm`, because two clocks can drift in opposite directions.
+/// Returns the maximum drift of one clock without faults. Except in the asynchronous profile, that
+/// is half of the lock's allowance `drift_ppm`, because two clocks can drift in opposite
+/// directions.
 fn max_rate_ppm(drift_ppm: u32, profile: Profile) -> u32 {
     match profile {
         Profile::Synchronous | Profile::Lossy => drift_ppm / 2,
@@ -427,7 +429,8 @@ fn draw_delay_us(dice: &mut Dice, plan: &Plan) -> u32 {
     dice.between(MIN_DELAY_US, ttl_us(plan)) as u32
 }
 
-/// Draws the drift of a faulty clock: the profile's maximum in either direction, or half of it.
+/// Draws the drift of a faulty clock: the profile's maximum in either direction, or half of it. In
+/// the asynchronous profile, the drift is then multiplied by `FAULTY_RATE_FACTOR`.
 fn draw_rate_ppm(dice: &mut Dice, plan: &Plan) -> i32 {
     let mut max_ppm = i64::from(max_rate_ppm(plan.shape.drift_ppm, plan.profile));
     if plan.profile == Profile::Asynchronous {

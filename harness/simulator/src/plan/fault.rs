@@ -16,7 +16,7 @@ use crate::plan::PlanError;
 pub struct Fault {
     /// The start of the fault, in microseconds of true time.
     pub at_us: u64,
-    /// The duration of the fault, in microseconds.
+    /// The duration of the fault, in microseconds. An instantaneous fault ignores it.
     pub for_us: u64,
     /// The target.
     #[serde(alias = "who")]

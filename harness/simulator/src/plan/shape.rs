@@ -129,7 +129,8 @@ fn check_range(name: &str, value: usize, max: usize) -> Result<(), PlanError> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Retries {
-    /// The maximum number of attempts per acquire, at least 1.
+    /// The maximum number of attempts per acquire, at least 1. The lock may make a few more that do
+    /// not count, for example after a split vote.
     #[serde(alias = "attempts_max")]
     pub max_attempts: u32,
     /// How long an acquire keeps retrying; `None` if only `max_attempts` limits it.
@@ -159,7 +160,8 @@ pub enum ResourceMode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Clocks {
-    /// The maximum drift of a clock in either direction. Most clocks drift by exactly this much.
+    /// The maximum drift of a clock without faults, in either direction. Most clocks drift by
+    /// exactly this much.
     pub rate_ppm: u32,
     /// Each wall clock, of a node or a client, is off by up to this much.
     pub wall_skew_ms: u32,

@@ -13,19 +13,19 @@ use crate::sim::Counterexample;
 /// One run of a scenario, with its history and its violation, if any.
 #[derive(Clone, Debug, Default)]
 pub struct Case {
-    /// The tier that ran the scenario: `sim`, `model`, `bugs`, `demo`.
+    /// The tier that ran the scenario, such as `sim`, `model`, `bugs` or `demo`.
     pub tier: String,
     /// A short description of the scenario, used as the headline.
     pub title: String,
     /// The seed of the run; `None` if it has no seed.
     pub seed: Option<u64>,
-    /// The version of the code.
+    /// The Git commit that was checked out during the run, if known.
     pub commit: Option<String>,
     /// The command that reproduces the run.
     pub replay: String,
     /// The duration of the run.
     pub elapsed: Duration,
-    /// The size of the run, and its faults.
+    /// The numbers of nodes, clients and resources, and the faults.
     pub shape: Shape,
     /// The shrunk plan as JSON, if there is a plan.
     pub plan: Option<String>,
@@ -79,7 +79,7 @@ pub enum Axis {
 pub use crate::model::STEP;
 pub use crate::plan::Effect;
 
-/// The size of a run, and its faults.
+/// The numbers of nodes, clients and resources in a run, and its faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
     /// The number of nodes.

@@ -23,7 +23,7 @@ pub struct Suite {
 #[derive(Clone, Debug)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Outcome {
-    /// The tier that ran the scenario: `sim`, `model`, `bugs`, `demo`.
+    /// The tier that ran the scenario, such as `sim`, `model`, `bugs` or `demo`.
     pub tier: String,
     /// The scenario.
     pub name: String,

@@ -44,7 +44,8 @@ pub use junit::{CaseResult, Outcome, Suite, junit};
 pub use page::MAX_PAGE_BYTES;
 
 /// Returns the timeline of a case as one self-contained HTML page. If the history is long, the page
-/// shows the relevant excerpt, and stays below [`MAX_PAGE_BYTES`].
+/// drops events to fit into [`MAX_PAGE_BYTES`]. It keeps the events around the violation, or else
+/// the part with the most faults.
 #[must_use]
 pub fn timeline_html(case: &Case) -> String {
     page::html(case)

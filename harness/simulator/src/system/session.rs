@@ -54,7 +54,7 @@ pub struct SessionClient {
     bug: SessionBug,
     /// The budget of commands for each acquire; `u32::MAX` for no limit.
     max_commands: u32,
-    /// The state that the client's sessions share about their nodes.
+    /// State that all of the client's sessions share, such as the offsets of the nodes' clocks.
     node_list: NodeList,
     wait_mode: WaitMode,
     /// The latest time that the clock has shown. Drivers read a clock that never goes back.
@@ -65,7 +65,7 @@ pub struct SessionClient {
     is_busy: bool,
     /// Whether a session got the latest reply.
     got_reply: bool,
-    /// The replies that explain the latest event.
+    /// How each node had replied to the latest round when the latest event was reported.
     votes: Tally,
 }
 
@@ -80,7 +80,7 @@ enum WaitMode {
     Polling,
 }
 
-/// A session, and the driver's state for it.
+/// A session, with the in-flight commands and the timer that the driver keeps for it.
 #[derive(Debug)]
 struct ActiveSession {
     /// The random bytes that identify the acquire in tokens and notifications.
@@ -186,8 +186,8 @@ impl SessionClient {
         let index = self.take_pending(id)?;
         let session = &mut self.sessions[index].session;
 
-        // Hints are the fields that a node adds to its reply: its time, and the client's queue
-        // position.
+        // Hints are the fields that a node adds to its reply: its time, and a poller's status in
+        // the queue.
         let uses_hints = matches!(self.wait_mode, WaitMode::Listening | WaitMode::Polling);
         if uses_hints && let Some(hints) = request.hints {
             session.handle_answer(self.now, &mut self.node_list, id, reply, hints);

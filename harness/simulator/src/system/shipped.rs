@@ -38,7 +38,8 @@ pub struct CoreRequest {
     /// The id that correlates the reply; `None` if the client does not wait for a reply.
     pub(crate) id: Option<CommandId>,
     pub(crate) op: Op,
-    /// The hints that the node returns with its reply; `None` until the node has run the request.
+    /// The node's time and a poller's status in the queue, which the node returns with its reply;
+    /// `None` until the node has run the request.
     pub(crate) hints: Option<Hints>,
 }
 
@@ -47,8 +48,8 @@ impl CoreRequest {
         Self { id, op, hints: None }
     }
 
-    /// Attaches the hints that a real node adds to its reply: its time, and the client's queue
-    /// position.
+    /// Attaches the hints that a real node adds to its reply: its time, and a poller's status in
+    /// the queue.
     pub(crate) fn add_hints<const READERS: usize, const WAITERS: usize>(
         &mut self,
         now: WallMillis,
@@ -105,7 +106,8 @@ pub(crate) fn is_poll(op: &Op) -> bool {
     matches!(waiting(op), Some(Waiting::Polls(_) | Waiting::Peeks))
 }
 
-/// Returns how the sender of `op` waits. Queue commands are encoded as releases.
+/// Returns how the sender of `op` waits, if `op` is a queue command. Such a command is encoded as a
+/// release with a queue position.
 fn waiting(op: &Op) -> Option<Waiting> {
     let Op::Release { position, .. } = op else { return None };
     position.and_then(QueuePosition::waiting)

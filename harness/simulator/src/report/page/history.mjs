@@ -2,18 +2,24 @@
 // what the nodes kept.
 //
 // A history is `{ events, nodes, clients, resources, majority }`. Events are those of
-// `history.jsonl`. Optional are `faults`, `violation`, `names` (such as `{ c0: "worker A" }`) and
-// the others that `page.rs` writes.
+// `history.jsonl`. The optional fields are `faults`, `violation`, `names` (such as
+// `{ c0: "worker A" }`) and the others that `page.rs` writes.
 
 /** Times from here on mean "never". */
 const NEVER = 1e18;
-/** The model checker counts steps instead of time. */
+/** The model checker counts steps instead of time. Each step adds this much to `time_ns`. */
 const STEP = 1e6;
 
-/** How far a clock jumped, if it was `clock` before and is so much ahead now. */
+/**
+ * Returns how far a clock has jumped, given its previous state `clock` and its offset `ahead` from
+ * true time at `now`. Drift does not count as a jump.
+ */
 const jumpOf = (clock, now, ahead) => ahead - clock.ahead - ((now - clock.since) * clock.ppm) / 1e6;
 
-/** Reads a history. The result is for `draw` and `steps`. */
+/**
+ * Converts a history to the *story* that `draw` and `steps` take: the waits, leases, keys and
+ * faults as spans of time.
+ */
 export function read(history) {
   const lanes = {}, messages = new Map(), faults = [], leases = [];
   const lane = (id) =>
@@ -91,11 +97,13 @@ export function read(history) {
     quarantined(at, now, { until }, index) {
       const last = at.quarantined.at(-1);
       if (last?.to >= now) return void (last.to = until);
-      // The node has not voted since its restart, although the first request reaches it only now.
+      // Start the span at the restart, if there was one: the event is only recorded when the first
+      // request reaches the node, but the node has not voted since it restarted.
       at.quarantined.push({ from: at.restarted ?? now, to: until, index });
       at.restarted = undefined;
     },
-    // What ends by this clock ends when the clock, as it runs from now on, shows the same time.
+    // A clock has jumped or changed its rate. Move the end of each lease, quarantine and key that
+    // this clock measures to the true time at which the clock will now reach that end.
     clock(at, now, { ahead, ppm }) {
       const old = at.clock ?? { since: now, ahead, ppm };
       const jump = jumpOf(old, now, ahead);
@@ -129,7 +137,7 @@ export function read(history) {
   story.resources = Math.max(1, of("r").length);
   story.from = events[standing]?.time_ns ?? 0;
   story.end = Math.max(events.at(-1)?.time_ns ?? 0, violation?.time_ns ?? 0, story.from + 1);
-  // Nothing begins at the very edge.
+  // Leave a margin, so that the first event is not drawn at the left edge.
   story.begin = story.from - (story.end - story.from) / 40;
   story.isSteps = history.axis === "steps" || !events.length;
   for (const lease of leases) {
@@ -143,7 +151,10 @@ export function read(history) {
   return story;
 }
 
-/** From when on no majority of nodes keeps the key of a lease, although its client relies on it. */
+/**
+ * Returns the time from which no majority of nodes backs a lease that its client still relies on;
+ * `undefined` if there is no such time.
+ */
 function unbacked({ history, lanes, nodes }, { resource, token, isShared, from, to }) {
   // Live nodes are read every few milliseconds, so their keys appear late in the history.
   const LATE = 2 * STEP;
@@ -163,7 +174,7 @@ function unbacked({ history, lanes, nodes }, { resource, token, isShared, from, 
   return to - last > LATE ? last : undefined;
 }
 
-/** When a lock had more than one holder, and who they were. */
+/** Returns the periods in which a lock had conflicting holders, each with those holders' leases. */
 function meetings(leases) {
   const pairs = [];
   for (const [index, one] of leases.entries()) {
@@ -187,17 +198,23 @@ function meetings(leases) {
   return found;
 }
 
-/** A live lease is read late from a pipe. The judge says whether a short overlap was real. */
+/**
+ * Returns whether an overlap of holders is real. In a live run, leases are read from a pipe, and so
+ * recorded late. A short overlap then counts only if the judge's violation falls within it.
+ */
 function isCertain({ tier, violation }, { from, to }) {
   const PIPE = 20e6;
   return tier !== "live" || to - from > PIPE || (from <= violation?.time_ns && violation.time_ns <= to);
 }
 
-/** What to show first: the violation and what led to it, or the stretch in which most happens. */
+/**
+ * Returns the time range to show first: the violation and what led to it, or else the range in
+ * which faults, overlaps and rejected accesses are densest.
+ */
 function focus({ history, leases, lanes, nodes, faults, meetings, begin, end, isSteps }) {
   const { violation } = history;
   if (!violation) {
-    // So many faults and rejections fit on a screen.
+    // The number of faults, overlaps and rejected accesses that fit on a screen.
     const MANY = 8;
     const rejected = Object.values(lanes).flatMap((lane) => lane.accesses.filter((access) => !access.accepted));
     const moments = [...faults, ...meetings].map((span) => span.from).concat(rejected.map((access) => access.at)).sort((a, b) => a - b);
@@ -210,7 +227,7 @@ function focus({ history, leases, lanes, nodes, faults, meetings, begin, end, is
   const own = lanes[`c${violation.client}`]?.leases.findLast((lease) => lease.from <= at);
   const isOn = (span) => span.from <= at && at <= span.to;
   const holders = [own, ...leases.filter(isOn)].filter(Boolean);
-  // Who got the same fence, or a larger one, before.
+  // Finds the latest earlier lease of the resource with the same fence or a larger one.
   const overtaken = ({ resource, from, fence }) =>
     leases.findLast((other) => fence && other.resource === resource && other.from < from && other.fence >= fence);
   const involved = [...holders, ...holders.map(overtaken).filter(Boolean)];
@@ -221,13 +238,16 @@ function focus({ history, leases, lanes, nodes, faults, meetings, begin, end, is
   return { from: Math.max(begin, start - length / 24), to: Math.min(last, at + length / 4) + length / 12 };
 }
 
-/** Fences are long, and most digits are the same in all of them: `…501`. */
+/**
+ * Returns a function that formats a fence without the leading digits that all `fences` share, such
+ * as `…501`.
+ */
 function shortener(fences) {
   const texts = [...new Set(fences.filter(Boolean).map(String))];
   const longest = Math.max(0, ...texts.map((text) => text.length));
   let same = 0;
   while (same < longest - 3 && texts.every((text) => text[same] === texts[0][same] && text.length === longest)) same++;
-  // No line ends after the ellipsis.
+  // U+2060, the word joiner, prevents a line break after the ellipsis.
   return (fence) => (same > 2 ? `…\u2060${String(fence).slice(same)}` : String(fence));
 }
 
@@ -236,15 +256,15 @@ export const timeOf = ({ isSteps }, time) =>
   time >= NEVER ? "for ever" : isSteps ? `step ${Math.round(time / STEP)}` : `${(time / 1e6).toFixed(1)} ms`;
 export const lockOf = ({ resources }, resource) => (resources > 1 ? `r${resource}` : "the lock");
 
-/** Events that say how the protocol works. The others say what became of it. */
+/** The kinds of event that show the protocol's inner steps. They are listed only with `details`. */
 const DETAILS = new Set(
   "retrying extend extended sent executed answer dropped key fence calls notified quarantined released clock read".split(" "),
 );
 const isDetail = (event) => DETAILS.has(event.f) || (event.f === "written" && event.accepted && !event.lost_update);
 
 /**
- * Returns what happened in sentences, as `{ time, who, text, index }`: one for what a process does
- * at one moment.
+ * Returns the history as a list of steps, `{ time, who, text, index }`. Consecutive events of one
+ * process at the same time are joined into one step.
  */
 export function steps(story, { details = true } = {}) {
   const { history, from } = story;
@@ -267,9 +287,9 @@ export function steps(story, { details = true } = {}) {
     const say = describe(story, details);
     for (const event of all) {
       if (event.time_ns < from || (!details && isDetail(event))) continue;
-      // An event that is new to this page shows its name.
+      // If `describe` has no sentence for this kind of event, show the event's name.
       const text = event.f in say ? say[event.f](event) : event.f.replaceAll("_", " ");
-      // The text of a fault names its target.
+      // Attribute a fault to the harness, because its text already names the target.
       const who = event.f.startsWith("fault_") ? "harness" : event.process;
       if (text) add(event.time_ns, who, text, event.index, event.f === "executed");
     }
@@ -290,8 +310,9 @@ function describe(story, details) {
   const fault = (event) => (history.faults?.[event.fault]?.text ?? `number ${event.fault}`).replace(": ", " ");
   const byNumber = new Map(messages.map((message) => [message.message, message]));
   /**
-   * The messages that one sentence is about, if it stands at this event: a client often sends or
-   * receives several at once.
+   * Returns the group of like messages that a client sent or received (`when`) at the time of this
+   * event. Only the group's first message gets the group, so that one sentence describes it; the
+   * others get an empty list.
    */
   const together = ({ message: number, time_ns }, when) => {
     const first = byNumber.get(number);
@@ -362,7 +383,7 @@ function describe(story, details) {
     clock({ process, time_ns, ahead, ppm }) {
       const before = clocks[process];
       clocks[process] = { since: time_ns, ahead, ppm };
-      // How a clock runs at first is no news, and less than a microsecond is rounding.
+      // Don't report a clock's initial state. Below, a jump of up to 1 µs is treated as rounding.
       if (!before) return "";
       const jump = jumpOf(before, time_ns, ahead);
       if (Math.abs(jump) > 1e3) return `its clock jumps by ${(jump / 1e6).toFixed(1)} ms`;

@@ -4,15 +4,15 @@ import { nameOf, read, steps, timeOf } from "./history.mjs";
 import { COLOURS, STYLE, draw, gutterOf } from "./timeline.mjs";
 
 const $ = (id) => document.getElementById(id);
-/** What is shown: the history, and what was read from it. */
+/** The history on display (`report`), and the result of `read` for it (`story`). */
 let report, story;
 
 const root = document.documentElement;
 for (const [name, [day, night]] of Object.entries(COLOURS)) root.style.setProperty(`--${name}`, `light-dark(${day}, ${night})`);
 document.head.append(Object.assign(document.createElement("style"), { textContent: STYLE }));
 
-// The picture. `#wide` is as wide as the whole run, and the browser scrolls it; the part in sight,
-// between 0 and 1, is drawn.
+// The picture. `#wide` is as wide as the whole run, and the browser scrolls it. Only the visible
+// part is drawn: `from` and `to` are its ends, as places between 0 and 1.
 const stage = $("stage");
 const items = () => $("steps").querySelector("ol");
 let gutter = 0, from = 0, to = 1, here = -1, list = [];
@@ -31,21 +31,22 @@ function moveTo(begin, end) {
   stage.scrollLeft = from * whole();
   paint();
 }
-/** Zooms around a point of the part in sight. */
+/** Zooms around the point at the fraction `part` of the visible width. */
 function zoomBy(factor, part = 0.5) {
   const length = (to - from) / factor, middle = from + (to - from) * part;
   moveTo(middle - length * part, middle + length * (1 - part));
 }
 stage.addEventListener("scroll", () => {
   const begin = stage.scrollLeft / whole();
-  // Places are rounded to pixels.
+  // Ignore a difference of up to one pixel, because the browser rounds the scroll position.
   if (Math.abs(begin - from) * whole() > 1) requestAnimationFrame(() => moveTo(begin, begin + to - from));
 });
 const all = () => moveTo(0, 1);
 function showStory() {
   draw(story);
   const { focus, scale } = story, begin = scale.place(focus.from);
-  // What fits on a phone is the beginning of a busy part, but all of a violation.
+  // On a narrow screen, show only the beginning of the busiest part. Always show a violation's
+  // whole range.
   const part = report.violation ? 1 : Math.min(1, plot() / 700);
   moveTo(begin, begin + (scale.place(focus.to) - begin) * part);
   if (report.violation) return select(list.findIndex((step) => step.isViolation));
@@ -73,7 +74,7 @@ function select(index) {
   here = index;
   const button = items().children[index]?.firstChild;
   button?.classList.add("here");
-  // Only the list scrolls, and not the page with it.
+  // Set `scrollTop`, so that only the list scrolls to the step, and not the whole page.
   const box = items().getBoundingClientRect(), own = button?.getBoundingClientRect();
   if (own && (own.top < box.top || own.bottom > box.bottom)) items().scrollTop += own.top - box.top - (box.height - own.height) / 2;
   const place = story.scale.place(list[index]?.time ?? story.focus.from);
@@ -93,7 +94,7 @@ stage.addEventListener("keydown", (event) => {
 stage.addEventListener(
   "wheel",
   (event) => {
-    // Also what a touchpad sends for two fingers that move apart.
+    // Zoom only with Ctrl or Meta. A touchpad also reports a pinch as a wheel event with Ctrl.
     if (!event.ctrlKey && !event.metaKey) return;
     event.preventDefault();
     zoomBy(2 ** (-event.deltaY / 200), Math.min(1, Math.max(0, (event.clientX - stage.getBoundingClientRect().left - gutter) / plot())));
@@ -137,7 +138,7 @@ click("save", () => {
   URL.revokeObjectURL(link.href);
 });
 
-// How to read it.
+// The legend.
 const swatch = (inside) => `<svg class="timeline" width="56" height="20" aria-hidden="true">${inside}</svg>`;
 const legend = [
   ['<path class="wait s0" d="M6 10H32"/><circle class="f0" cx="6" cy="10" r="3"/><rect class="f0" x="32" y="1" width="24" height="18" rx="5"/>', "A client waits for the lock, then holds it."],
@@ -186,7 +187,7 @@ export function show(history) {
   $("story").textContent = violation ? "Violation" : "Busiest part";
   $("chart").hidden = $("how").hidden = !report.events.length;
 
-  // Details are shown at first if there are few.
+  // Start with details on if the first view then has at most 40 steps.
   const isInFocus = ({ time }) => time >= story.focus.from && time <= story.focus.to;
   $("details").checked = steps(story).filter(isInFocus).length <= 40;
   here = -1;

@@ -1,11 +1,11 @@
-// Draws what `read` made of a history, as SVG. Works in browsers and in Node: `svg.mjs` is an
-// example.
+// Draws a story, the result of `read` in `history.mjs`, as SVG. Works in browsers and in Node:
+// `svg.mjs` is an example.
 
 import { lockOf, nameOf, timeOf } from "./history.mjs";
 
 /**
- * Every colour, by day and by night. The six of clients differ for any kind of colour vision; red
- * is for what is wrong.
+ * Every colour, as `[light theme, dark theme]`. The clients' six colours, `a0` to `a5`, can be told
+ * apart with any kind of colour vision. Red marks what went wrong.
  */
 export const COLOURS = {
   page: ["#ffffff", "#14171a"],
@@ -59,7 +59,7 @@ export const STYLE = `.timeline{font:12px ${FONT}}
 .timeline .halo{paint-order:stroke;stroke:var(--page);stroke-width:3px;stroke-linejoin:round}
 ${ofClients.join("\n")}`;
 
-/** Text of any kind as the content of an element or an attribute. */
+/** Escapes any text for use as the content of an element or as an attribute's value. */
 const escaped = (text) =>
   String(text).replace(/[\p{Cc}\ufffe\uffff]/gu, "\ufffd").replace(/[&<>"']/g, (sign) => `&#${sign.charCodeAt(0)};`);
 const round = (place) => Math.round(place * 10) / 10;
@@ -73,7 +73,7 @@ const widthOf = (text) => text.length * LETTER + 10;
 const cross = (x, y, kind = "cross", size = 4) =>
   tag("path", { class: kind, d: `M${round(x - size)} ${round(y - size)}l${size * 2} ${size * 2}m0 ${-size * 2}l${-size * 2} ${size * 2}` });
 
-/** `c1: pause` without the name. */
+/** Removes the target from a fault's text: `c1: pause` becomes `pause`. */
 const withoutName = (text) => text.replace(/^\S+: /, "");
 
 const HEAD = 36, PAD = 8;
@@ -86,7 +86,7 @@ function ownStyle() {
   return `<style>${day}\n@media(prefers-color-scheme:dark){${night}}</style>`;
 }
 
-/** How wide the names on the left are. */
+/** Returns the width of the column of names on the left, in pixels. */
 export function gutterOf(story) {
   const names = ["faults", ...Object.keys(story.lanes).map((id) => nameOf(story, id))];
   return Math.max(...names.map((name) => name.length)) * 7 + 20 + (story.resources > 1 ? 14 : 0);
@@ -95,10 +95,10 @@ export function gutterOf(story) {
 /**
  * Draws a history as an SVG element.
  *
- * `from` and `to` say which part, as places on `story.scale` between 0 and 1. `details` are
- * messages. `cursor` is a time to point at. With a `headline` the picture is complete; without, the
- * page around it has to define `COLOURS` and `STYLE`. What stands for an event has its number as
- * `data-event`.
+ * `from` and `to` select the visible part, as places on `story.scale` between 0 and 1. `details`
+ * adds the messages. `cursor` is a time to mark with a line. With a `headline`, the SVG includes
+ * its own styles; without one, the page around it has to define `COLOURS` and `STYLE`. An element
+ * that shows an event has the event's index in `data-event`.
  */
 export function draw(story, { width = 960, from = 0, to = 1, details = true, cursor, headline } = {}) {
   const { history } = story;
@@ -108,10 +108,13 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
   const isSeen = (begin, end) => x(end) >= 0 && x(begin) <= plot;
   const time = (at) => timeOf(story, at);
   const stretch = (span) => (span.to > story.to ? `from ${time(span.from)} on` : `${time(span.from)} to ${time(span.to)}`);
-  // What is in the first lists is painted first.
+  // The layers of the picture. Later layers are painted over earlier ones.
   const lanes = [], arrows = [], bars = [], lines = [], labels = [], marks = [], names = [];
 
-  /** A bar with a tooltip and the first of `texts` that fits, from the time `free` on. */
+  /**
+   * Draws a bar with a tooltip. Its label is the first of `texts` that fits between the time `free`
+   * and the bar's end.
+   */
   function bar(span, y, height, kind, { texts = [], tip = "", text = "on", corner = 3, free = span.from }) {
     if (!isSeen(span.from, span.to)) return;
     const left = Math.max(x(span.from), -9), right = Math.min(x(span.to), plot + 9);
@@ -128,7 +131,10 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     const right = gutter - (story.resources > 1 && id[0] === "n" ? 26 : 10);
     names.push(tag("text", { class: "name", x: right, y: y + height / 2 + 4 }, tag("title", {}, escaped(tip)), escaped(name)));
   }
-  /** Where a process does not run. Keys and locks that it has meanwhile keep their labels. */
+  /**
+   * Draws the spans in which a process is paused, down or quarantined, without covering the labels
+   * of the keys and locks that it has meanwhile.
+   */
   function standstill({ id, leases, down, paused, quarantined }, y, height) {
     const name = nameOf(story, id);
     for (const span of [...paused, ...down]) {
@@ -141,7 +147,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
   }
 
   let y = HEAD;
-  // Pauses of clients are in their own lanes.
+  // Leave clients' pauses out of the lane of faults: each is drawn in its client's lane.
   const others = story.faults.filter((fault) => !story.clients.some((client) => client.paused.includes(fault)));
   const rows = rowsOf(unite(others, (story.end - story.from) / 100));
   if (rows.length) {
@@ -191,9 +197,9 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
   for (const { id, accesses } of used) {
     lane(id, y, ACCESS, `${nameOf(story, id)}: what the lock protects, and who reads and writes it`);
     const seen = accesses.filter(({ at }) => isSeen(at, at)), at = y + ACCESS / 2;
-    // Lines from the clients to what they write, and words, as long as they are not a forest.
+    // Draw labels, and a line from the client to each write, only if few accesses are visible.
     const isSparse = seen.length <= 16;
-    // What was rejected is painted last.
+    // Paint rejected accesses last, so that they are on top.
     const inOrder = [...seen.entries()].sort(([, one], [, other]) => other.accepted - one.accepted);
     for (const [index, access] of inOrder) {
       const { client, fence, accepted, isWrite, lost_update: isLost } = access;
@@ -236,7 +242,8 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     const ends = Math.max(executed ?? sent, heard ?? sent, lost ?? sent);
     if (!isSeen(sent, ends) || !(client in middle) || !(node in top)) continue;
     const hue = hueOf(client), start = [x(sent), middle[client]];
-    // One that is lost at once, or still under way, goes as far as others do in that time.
+    // A message that is lost immediately, or is still in flight, has no arrival time. Use the
+    // median latency for the length of its line.
     const usual = Math.max(x(sent + story.usual) - x(sent), 8);
     const arrive = executed ? [x(executed), top[node]] : lost > sent ? [x(lost), top[node]] : [start[0] + usual / 2, (start[1] + top[node]) / 2];
     const line = ([x1, y1], [x2, y2]) => tag("path", { class: `message s${hue}${copy ? " again" : ""}`, d: `M${round(x1)} ${round(y1)}L${round(x2)} ${round(y2)}` });
@@ -253,7 +260,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     arrows.push(tag("g", { "data-event": message.index }, tag("title", {}, escaped(tip)), ...parts));
   }
 
-  // What is wrong.
+  // Mark overlapping holders and the violation.
   const flags = [];
   for (const { from: begin, to: end, holders, resource } of story.meetings.filter((meeting) => isSeen(meeting.from, meeting.to))) {
     const names = [...new Set(holders.map(({ client }) => nameOf(story, client)))];
@@ -282,7 +289,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     marks.push(tag("text", { class: "redtext", x: begin, y: 13 }, escaped(text)));
   }
   if (cursor !== undefined) lines.push(tag("path", { class: "cursor", d: `M${round(x(cursor))} ${HEAD - 4}V${bottom}` }));
-  // What is still to come when the history ends.
+  // Fade the time after the end of the history.
   const future = tag("rect", { class: "future", x: Math.max(0, x(story.end)), y: HEAD, width: Math.max(0, plot - x(story.end)), height: bottom - HEAD });
 
   const hatch = tag("pattern", { id: "hatch", width: 7, height: 7, patternUnits: "userSpaceOnUse", patternTransform: "rotate(45)" }, tag("rect", { class: "hatch", width: 2.5, height: 7 }));
@@ -304,8 +311,8 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
 }
 
 /**
- * Makes one of faults of the same kind that begin and end less than `apart` from each other: `n0,
- * n1: crash`.
+ * Merges faults with the same description whose starts and ends are less than `apart` from each
+ * other, as in `n0, n1: crash`.
  */
 function unite(faults, apart) {
   const isNear = (one, other) => one === other || Math.abs(one - other) < apart;
@@ -319,7 +326,7 @@ function unite(faults, apart) {
   return united;
 }
 
-/** Faults in rows, so that none hides another. */
+/** Distributes faults over rows, so that the faults in a row do not overlap. */
 function rowsOf(faults) {
   const rows = [];
   for (const fault of faults) {
@@ -330,7 +337,7 @@ function rowsOf(faults) {
   return rows;
 }
 
-/** Times along the top, and where time is drawn shorter. */
+/** Returns the grid and the time labels along the top, and marks the gaps that are compressed. */
 function ticks(story, { x, plot, bottom, from, to }) {
   const APART = 76;
   const { scale, isSteps } = story;
@@ -340,7 +347,7 @@ function ticks(story, { x, plot, bottom, from, to }) {
   for (let i = 0; step < least; i++) step = unit * 10 ** Math.floor(i / 3) * [1, 2, 5][i % 3];
   const digits = Math.min(3, Math.max(0, 6 - Math.floor(Math.log10(step))));
   const grid = [], times = [], taken = [];
-  /** Writes a time, if it is in sight and no other is in the way. */
+  /** Adds a time label, if it is visible and not too close to another label. */
   function label(place, text) {
     const half = widthOf(text) / 2 - 6;
     if (place < half || place > plot - half || taken.some((other) => Math.abs(other - place) < APART - 1)) return;
@@ -367,7 +374,10 @@ function ticks(story, { x, plot, bottom, from, to }) {
   return { grid, times };
 }
 
-/** Times as places between 0 and 1. A long stretch in which nothing happens is drawn shorter. */
+/**
+ * Returns the scale that maps times to places between 0 and 1, and back. It compresses long gaps in
+ * which nothing happens.
+ */
 function scaleOf(story) {
   const SHARE = 0.05, MAX_GAPS = 10, STANDS_OUT = 15;
   const { begin: from, to, history, leases, isSteps, messages } = story;
