@@ -53,7 +53,8 @@
 //!   category, whose name is its *headline*, such as "two holders". A finding's *story* describes
 //!   what happened.
 //! - A finding is a *violation* if the client's capabilities should have prevented it, and
-//!   otherwise a *warning*.
+//!   otherwise a *warning*. It is neither if the faults were bound to cause it, or if a stall may
+//!   have caused it.
 //! - A run is *inconclusive*, or *unknown*, if it proves nothing, as when its fault came too late.
 //! - A *baseline* is a file with the failures that a project accepts.
 //! - A *case* is the content of a run's report, and the *timeline* is the web page that shows it.

@@ -54,7 +54,7 @@ pub(crate) enum Severity {
     /// A known limitation. The client lacks an ability, such as fencing, and any client without
     /// that ability has the same problem.
     Expected,
-    /// The harness could not judge something.
+    /// A check that a run could not make, or a run that was inconclusive.
     Untested,
 }
 

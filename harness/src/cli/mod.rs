@@ -124,7 +124,7 @@ fn internal_commands_help() -> String {
 /// The verdict on a run, which decides the exit code. The variants are ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
-    /// All checks passed. Exit code 0.
+    /// All checks passed or were skipped. Exit code 0.
     Valid,
     /// The run was inconclusive, or could not be carried out. Exit code 2, as for bad arguments.
     Unknown,

@@ -30,7 +30,8 @@ pub(crate) struct Nodes {
     /// Program to run as a server, or container image
     #[arg(long, value_name = "PROGRAM|IMAGE")]
     server: Option<String>,
-    /// Disables libfaketime, with which servers that bundle their own C library do not start.
+    /// Starts the servers without libfaketime, and so without clock faults. A server that bundles
+    /// its own C library does not start with libfaketime.
     #[arg(skip)]
     is_faketime_disabled: bool,
 }

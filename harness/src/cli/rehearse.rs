@@ -28,7 +28,7 @@ use super::runs::{Artefacts, FinishedRun, LeftOut, OnFinish, Reporter, Reports, 
 use super::scenarios::{Scenarios, Times, why_unsupported};
 use super::{CommandLine, Error, Verdict, heading, quote, random_seed};
 
-/// The maximum number of keys in the list of locks.
+/// How many lock keys `describe_locks` names at most.
 const MAX_LISTED_KEYS: usize = 20;
 
 /// The outage length for `--smoke`. It is longer than a client waits for a lock by default, even on
@@ -484,9 +484,9 @@ fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
 
 /// Returns the verdict on a run. `exit` says how its command ended, and `replay` repeats it.
 ///
-/// A run fails if the command fails or hangs, or if a bug in its lock admits two holders. Otherwise
-/// it passes if the fault affected one of the command's locks, and is inconclusive if the fault
-/// affected none.
+/// A run whose command never used a node is inconclusive. Any other run fails if the command fails
+/// or hangs, or if a bug in its lock admits two holders. Otherwise it passes if the command took a
+/// lock and the plan's fault, if any, affected one of its locks. If not, it is inconclusive.
 fn judge(plan: &Plan, rehearsed: &Rehearsed, exit: &str, replay: &str) -> CaseResult {
     let unknown = |why| CaseResult::Unknown { why: format!("{exit}, but {why}") };
     if !rehearsed.has_used_nodes {

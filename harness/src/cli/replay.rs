@@ -56,8 +56,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 
 /// Replays the folder's `plan.json`, which may have been edited, with the flags in `replay.txt`.
 ///
-/// If the simulator cannot run that plan, or the folder has no plan, executes the saved command
-/// instead.
+/// If the plan is from `live` or `bugs`, or the folder has no plan, executes the command in
+/// `replay.txt` instead.
 fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
     let plan_file = folder.join(PLAN_FILE);
     let command_file = folder.join(COMMAND_FILE);

@@ -55,7 +55,8 @@ pub(crate) trait Runner {
         self.run_plans(plans, on_finish)
     }
 
-    /// Returns the plan of the same scenario with another seed.
+    /// Returns a plan of the same scenario, drawn with `seed`. A plan that was not drawn from a
+    /// scenario, such as one from `--plan`, is returned unchanged.
     fn with_seed(&self, plan: &Plan, seed: u64) -> Plan;
 
     /// Returns the client's startup error, if the client has not started in any run so far.

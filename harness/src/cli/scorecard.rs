@@ -32,7 +32,7 @@ use super::{CommandLine, Error, Verdict, commit, heading, read, write};
 /// Adapters that are examples rather than libraries.
 const EXAMPLES: [&str; 2] = ["plain", "toy"];
 
-/// The number of extra runs for a cell in which a finding occurred only once.
+/// The number of extra runs on each server for a cell in which a finding occurred only once.
 const EXTRA_RUNS: u64 = 2;
 
 #[derive(Clone, Debug, clap::Args)]

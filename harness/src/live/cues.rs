@@ -32,7 +32,7 @@ const GRANT_TIMEOUT: Duration = SIGNAL_TIMEOUT.saturating_mul(2);
 /// The state of the cued acquire, which the workers and the faults share.
 #[derive(Debug)]
 pub(super) struct Cues {
-    /// The factor by which timeouts are multiplied on a slow machine.
+    /// The factor by which the run multiplies its timeouts, for example on a slow machine.
     pub(super) scale: Scale,
     pub(super) rivals: Rivals,
 
@@ -97,7 +97,8 @@ impl Cues {
             && !self.has_reservation_ended.load(Ordering::Relaxed)
     }
 
-    /// Signals that client 0 is about to acquire, and lets the waiting faults begin first.
+    /// Waits for the rivals to leave, and signals that client 0 is about to acquire. Then waits
+    /// until the faults with `Cue::Asking` have begun.
     pub(super) async fn announce_acquire(&self) {
         self.rivals.wait_until_gone().await;
         self.is_acquire_announced.send_replace(true);

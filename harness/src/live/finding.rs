@@ -95,7 +95,8 @@ pub enum Problem {
     LateWrite,
     /// An operation did not return.
     Hung,
-    /// A free lock was not granted, or no lock was granted while most nodes were healthy.
+    /// A free lock was not granted, no lock was granted or extended while most nodes were healthy,
+    /// or a client crashed.
     Stuck,
     /// A key outlived the requested ttl, or had no expiry.
     KeyBeyondTtl,
@@ -159,7 +160,7 @@ pub struct Finding {
     pub at: Duration,
     /// The index of the client concerned. `None` if the finding is not about one client.
     pub client: Option<usize>,
-    /// A description in one sentence.
+    /// A short description of what happened, which may end with advice.
     pub story: String,
 }
 
@@ -201,7 +202,8 @@ impl Finding {
 pub struct Found {
     pub finding: Finding,
     pub blame: Blame,
-    /// Keeps different bugs with the same harm apart.
+    /// The bug behind the finding, if known. Reports use it to keep different bugs with the same
+    /// harm apart.
     pub cause: Option<Cause>,
     pub(super) excuse: Excuse,
     /// Whether a correct client could cause the same finding. If so, the finding is at most a

@@ -131,7 +131,7 @@ fn may_write_lock_key(command: &Command, keys: &[Vec<u8>]) -> bool {
     names_key && !is_reading(command)
 }
 
-/// Returns `true` if `command` only reads a key.
+/// Returns `true` if `command` is one of `READ_COMMANDS`, which only read a key.
 pub(super) fn is_reading(command: &Command) -> bool {
     READ_COMMANDS.iter().any(|name| command.is(name))
 }

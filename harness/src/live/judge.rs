@@ -6,9 +6,10 @@
 //!
 //! The judge is conservative: any delay that a busy machine may have caused counts in the client's
 //! favour. Clients report to the harness through a pipe, which adds a delay. So a lock counts as
-//! held only from when the harness read the grant, until [`PIPE`] before the reported end of its
-//! validity. A key is taken to exist only while the node certainly stored it. Intervals shorter
-//! than [`SHORTEST`] are ignored.
+//! held only from when the harness read the grant, until the earliest time at which its validity
+//! may have ended. If the proxies did not see when a majority replied, that is at least [`PIPE`]
+//! before the reported end. A key is taken to exist only while the node certainly stored it.
+//! Intervals shorter than [`SHORTEST`] are ignored.
 
 mod claims;
 mod grant;
@@ -54,7 +55,7 @@ pub(super) const MIN_STALL: Duration = Duration::from_millis(12);
 pub struct Judgement {
     /// The findings, in order of time.
     pub findings: Vec<Finding>,
-    /// The amount of activity that was judged.
+    /// How many grants, extensions, losses and writes the run had.
     pub counts: Counts,
 }
 
@@ -63,7 +64,7 @@ pub struct Judgement {
 pub struct Counts {
     /// Locks granted.
     pub grants: usize,
-    /// Acquires that were not granted.
+    /// Acquires that the client reported as failed. Acquires that hung or were killed do not count.
     pub rejections: usize,
     /// Extensions granted.
     pub extensions: usize,
@@ -77,7 +78,7 @@ pub struct Counts {
     pub rejected_writes: usize,
 }
 
-/// Returns what is wrong in `record`.
+/// Checks `record` against all of the judge's rules, and counts its operations.
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn judge(record: &Record) -> Judgement {

@@ -77,7 +77,7 @@ const POLL_SCRIPT: &str = "
 /// Whether the clients use Redlatch's restart guard, which can stop a reachable node from voting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guard {
-    /// A node that may have lost its data grants no lock until its waiting time has passed.
+    /// A node that may have lost its data grants no lock until its quarantine has ended.
     On,
     /// Any node that does not have the key grants the lock.
     Off,
@@ -182,7 +182,7 @@ pub struct Sighting {
     pub until: Duration,
     /// When the previous poll was sent. The previous observation held at least until then.
     pub since: Duration,
-    /// The observation.
+    /// The key's new state, or `Seen::Unreachable` if the poll did not show it.
     pub seen: Seen,
 }
 
@@ -193,14 +193,14 @@ pub enum Seen {
     Nobody,
     /// Redlatch's restart guard keeps the node from voting, whatever the key holds.
     Withheld,
-    /// A value: the token of the holder.
+    /// The key exists. Its value is usually the holder's token.
     Value {
         /// The token, cut off after 256 bytes.
         value: Vec<u8>,
         /// The key's remaining ttl. `None` if it never expires.
         remaining: Option<Duration>,
     },
-    /// The node did not reply.
+    /// The node did not reply within 20 ms, its reply was unusable, or the connection failed.
     Unreachable,
 }
 

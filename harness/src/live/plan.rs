@@ -19,9 +19,10 @@ use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, t
 /// The version of the JSON form.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const VERSION: u32 = 1;
-/// The maximum length of a run. Most runs take two seconds.
+/// The maximum length of a run, before scaling. Most runs take two seconds.
 pub(super) const MAX_RUN: Duration = Duration::from_secs(180);
-/// The lowest clock rate used in calculations: a tenth of the true speed.
+/// Calculations that depend on a clock's speed clamp its drift to at least this value, which is a
+/// tenth of the true speed.
 pub(super) const MIN_RATE_PPM: i32 = -900_000;
 /// The speed of a true clock, in parts per million.
 pub(super) const TRUE_SPEED_PPM: f64 = 1e6;
@@ -102,17 +103,17 @@ pub enum First {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
-    /// The trigger.
+    /// The step of the run that triggers the fault.
     #[serde(default)]
     pub when: Cue,
     /// The delay from the trigger to the start of the fault.
     pub at_ms: u32,
-    /// The duration of the fault.
+    /// The duration of the fault. Some kinds ignore it, such as a flush or a clock jump.
     pub for_ms: u32,
-    /// The target.
+    /// The node, client or link that the fault hits, or all of them.
     #[serde(alias = "who")]
     pub target: Target,
-    /// The kind.
+    /// The kind of failure, such as a crash or a delay.
     pub kind: FaultKind,
 }
 

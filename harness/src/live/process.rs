@@ -25,7 +25,7 @@ use super::{PATIENCE, POLL_INTERVAL};
 /// How many times to search for processes to kill, because a process may spawn another meanwhile.
 const KILL_PASSES: usize = 3;
 
-/// A request to the forking thread.
+/// A command for the forking thread to spawn, and the channel that returns the child.
 struct Job {
     command: Command,
     reply_to: SyncSender<io::Result<Child>>,

@@ -49,7 +49,7 @@ pub struct Record {
     /// The nodes on which a deleted key may reappear, because they restore old data or run a
     /// delayed command.
     pub restored: Vec<usize>,
-    /// The events of clients and resources, in order of time.
+    /// The events of clients, resources and faults, in order of time.
     pub events: Vec<Event>,
     /// The faults, in the order of the plan.
     pub faults: Vec<FaultRecord>,
@@ -57,7 +57,7 @@ pub struct Record {
     pub pauses: Vec<(usize, Range<Duration>)>,
     /// The intervals in which the harness was not scheduled, and so read replies late.
     pub stalls: Vec<Range<Duration>>,
-    /// Locks that had to be granted after everything had healed.
+    /// The final acquires after all faults had ended, each of which had to be granted.
     pub demands: Vec<Demand>,
     /// When the run ended.
     pub ended: Duration,
@@ -174,9 +174,9 @@ pub enum End {
 #[derive(Clone, Debug, Default, PartialEq)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Hold {
-    /// When the client reported the grant.
+    /// When the harness read the client's report of the grant.
     pub at: Duration,
-    /// The end of the validity that the client reported with the grant.
+    /// The end of the validity that the client reported with the grant, counted from `at`.
     pub until: Duration,
     /// When a majority had replied, if known. The client cannot have reported the grant earlier.
     pub knew: Option<Duration>,
@@ -214,7 +214,7 @@ impl Hold {
 pub struct Extension {
     /// When the extension started.
     pub asked: Duration,
-    /// When the client reported the result.
+    /// When the harness read the client's report of the result.
     pub at: Duration,
     /// The new end of the validity. `None` if the extension failed.
     pub until: Option<Duration>,
@@ -269,7 +269,7 @@ pub enum Content {
     },
     /// A key that keeps a released lock for the next waiter (rule R18 of the protocol).
     Reserved {
-        /// The client.
+        /// The waiting client for which the lock is reserved.
         client: usize,
     },
     /// The key of another program.

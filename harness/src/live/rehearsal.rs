@@ -146,13 +146,15 @@ impl Rehearsal {
     }
 
     /// Begins the faults of a scenario, and blocks until they are in effect. They continue in the
-    /// background, whether or not a lock is held. Faults of the client's clock have no effect.
+    /// background, whether or not a lock is held. A fault that makes the client's clock drift has
+    /// no effect.
     ///
     /// Unlike [`during`](Self::during), this method does not check that the faults affect your
     /// code.
     ///
     /// # Errors
-    /// If there is no such scenario, it needs more nodes, or it starts or stops a client's process.
+    /// If there is no such scenario, or it needs more nodes. Also if the scenario starts or stops a
+    /// client's process, or sets its wall clock.
     pub fn play(&self, scenario: &str, seed: u64) -> Result<Faults, RunError> {
         self.carry_out(self.plan(scenario, seed)?)
     }

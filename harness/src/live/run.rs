@@ -41,13 +41,13 @@ use crate::system::System;
 /// The pause between two checks of a condition that a run waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The setup for running a plan.
+/// The nodes and the client with which a plan is run.
 #[derive(Debug)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Setup {
     /// The backend that provides the nodes.
     pub backend: Arc<dyn Backend + Send + Sync>,
-    /// The client.
+    /// The command that starts the client under test.
     pub adapter: AdapterCommand,
     /// The prefix of resource names, so that runs on the same server do not collide.
     pub prefix: String,
@@ -60,15 +60,16 @@ pub struct Run {
     pub plan: Plan,
     /// The client's description of itself.
     pub hello: Hello,
-    /// The findings, and the amount of evidence.
+    /// All findings, and the numbers of grants, extensions, losses and writes.
     pub judgement: Judgement,
     /// Findings that the client claims to prevent.
     pub violations: Vec<Finding>,
-    /// All other findings.
+    /// Findings that the client does not claim to prevent, or that a correct client could cause
+    /// too. A finding for which the client is not to blame appears only in `judgement`.
     pub warnings: Vec<Finding>,
     /// Why the run is inconclusive. `None` if it is conclusive.
     pub unknown: Option<String>,
-    /// The report from which artefacts are written.
+    /// The content of the run's report, from which its timeline and other files are written.
     pub case: Case,
 }
 

@@ -82,7 +82,7 @@ pub struct Cell {
     pub found: Vec<Found>,
     /// Why no run was conclusive, if none was.
     pub unknown: Option<String>,
-    /// The command that repeats these runs.
+    /// The command that repeats one run of this cell: the run in `timeline`, if there is one.
     pub replay: String,
     /// The path to the timeline of the run with the most kinds of finding.
     pub timeline: Option<String>,

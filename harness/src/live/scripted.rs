@@ -48,12 +48,12 @@ pub async fn idle_connection_dropped(adapter: &AdapterCommand) -> Result<Option<
     to_violation(deployment::idle_connection_dropped(adapter).await)
 }
 
-/// Makes the links of a renewing holder unresponsive.
+/// Makes a renewing holder's links to a majority of the nodes unresponsive.
 pub async fn renewal_silent(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
     to_violation(Loss::Silent.test(adapter).await)
 }
 
-/// Gives the keys of a renewing holder to another holder.
+/// Gives a renewing holder's keys on a majority of the nodes to another holder.
 pub async fn renewal_taken(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
     to_violation(Loss::Taken.test(adapter).await)
 }

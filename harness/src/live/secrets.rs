@@ -136,7 +136,8 @@ fn is_secret_name(name: &str) -> bool {
     })
 }
 
-/// Returns `true` if hiding this value would garble a report.
+/// Returns `true` if `value` is an existing absolute path, or one of `COMMON_VALUES`. Such a value
+/// also occurs in ordinary text, so hiding it would garble a report.
 fn is_ordinary_value(value: &str) -> bool {
     // Don't hide an existing path, such as the value of `GOOGLE_APPLICATION_CREDENTIALS`: the same
     // folders appear in stack traces.

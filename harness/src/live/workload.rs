@@ -31,7 +31,7 @@ use crate::judge::Resource;
 /// multiplication gives the workers of consecutive plan seeds different seeds.
 const SEED_STRIDE: u64 = 31;
 
-/// The effect of a fault on a client.
+/// A fault's request to a worker to pause, resume or kill its client.
 #[derive(Debug)]
 pub(super) enum Order {
     /// Pauses the client until `Resume`. The reply says whether it held a lock.
@@ -46,7 +46,7 @@ pub(super) enum Order {
 #[derive(Debug)]
 pub(super) struct Shared {
     plan: Arc<Plan>,
-    /// The factor by which timeouts are multiplied on a slow machine.
+    /// The factor by which the run multiplies its timeouts, for example on a slow machine.
     scale: Scale,
     recorder: Arc<Recorder>,
     resources: Vec<NamedResource>,

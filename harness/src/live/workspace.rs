@@ -32,13 +32,14 @@ const CONTAINERS_MARKER: &str = "containers";
 /// The file in a node's folder that contains the node's process id, for the cleaner.
 pub(super) const PID_FILE: &str = "process";
 
-/// The label of all our containers; its value is the workspace.
+/// The label of all our containers. Its value is the workspace's name, `HOST:FOLDER`.
 pub const LABEL: &str = "redlatch.workspace";
 
 /// The cleaner's script. `$1` is the workspace's folder, and `$2` the label of its containers.
 ///
 /// 1. `cat` blocks until the pipe from this process closes.
-/// 2. It kills each server, and removes the shared memory that libfaketime has left for it.
+/// 2. It kills each server, except on Linux, where the server has died with its parent. It also
+///    removes the shared memory that libfaketime has left for the server.
 /// 3. It removes the containers, in several passes: a container that is still being created appears
 ///    late.
 /// 4. It removes the folder.

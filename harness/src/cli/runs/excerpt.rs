@@ -6,7 +6,7 @@ use redlatch_harness::live::text::shorten;
 const MAX_LINES: usize = 60;
 const MAX_BYTES: usize = 6_000;
 
-/// The maximum output in a one-line message.
+/// How many bytes of a program's output `gist` quotes. A longer last line is still quoted whole.
 const MAX_GIST_BYTES: usize = 400;
 
 /// Returns the last lines of a program's output.
@@ -32,7 +32,8 @@ pub(super) fn gist(error: &str) -> String {
     parts.join(" ")
 }
 
-/// Redacts the passwords in a command's URLs. The rest is unchanged, so the command still runs.
+/// Redacts the passwords in a command's URLs. The rest is unchanged, so that the command still
+/// runs, unless it is so long that it has to be shortened.
 pub(super) fn without_passwords(command: &str) -> String {
     let hide = |part: &str| {
         let word = part.trim_end();

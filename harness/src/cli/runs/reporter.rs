@@ -89,7 +89,8 @@ impl<'a> Reporter<'a> {
         self.summary.add_note(line);
     }
 
-    /// Returns `true` if failures are only collected for a baseline.
+    /// Returns `true` with `--write-baseline`, where failures go into the baseline instead of
+    /// failing the command.
     pub(crate) const fn is_writing_baseline(&self) -> bool {
         self.flags.write_baseline.is_some()
     }
@@ -182,7 +183,8 @@ impl<'a> Reporter<'a> {
         self.defer_error(self.write_interim_junit());
     }
 
-    /// Writes the folder with a run's timeline. An uneventful run gets one only with `--pictures`.
+    /// Writes the folder with a run's timeline. A run that passed without two holders gets one only
+    /// with `--pictures`.
     ///
     /// Returns the paths of the files, if they were written.
     fn write_artefacts(&mut self, run: &FinishedRun) -> Option<Files> {
@@ -278,7 +280,8 @@ impl<'a> Reporter<'a> {
         junit_written.and(summary_written)
     }
 
-    /// Updates the baseline, unless the runs were too incomplete to show which failures exist.
+    /// Updates the baseline. Returns an error instead if some runs never started, a setup was
+    /// broken, or no run was conclusive, because the baseline could then miss failures.
     fn write_baseline(&self, path: &Path) -> Result<(), Error> {
         if !self.results.pending.is_empty() {
             return Err(
@@ -434,7 +437,8 @@ impl Results {
         results.any(|result| Verdict::of(result) != Verdict::Unknown)
     }
 
-    /// Prints the command that repeats the first problem, if any, and returns the worst verdict.
+    /// Prints the command that repeats the first failed run, or else the first inconclusive run, if
+    /// any. Returns the worst verdict.
     pub(super) fn conclude(&self) -> Verdict {
         artefacts::conclusion(&self.finished, self.replay.clone())
     }

@@ -14,7 +14,8 @@ use super::rules::{RULES, Rule, START};
 pub enum Mark {
     /// The adapter follows the rule.
     Ok,
-    /// The adapter follows the rule, but its author should read the details.
+    /// The adapter follows the rule, but the details have a remark, or describe a possible bug in
+    /// its library.
     Note,
     /// The rule was not tested.
     Skipped,
@@ -35,7 +36,7 @@ pub struct Point {
     pub details: String,
 }
 
-/// Returns the name and the text of each rule.
+/// Returns the name and the text of each rule that `adapter check` tests.
 pub fn rules() -> impl Iterator<Item = (&'static str, &'static str)> {
     RULES.iter().filter(|rule| rule.is_in_check()).map(|rule| (rule.name, rule.text))
 }

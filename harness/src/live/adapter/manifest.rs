@@ -23,7 +23,7 @@ pub struct AdapterCommand {
     pub environment: BTreeMap<String, String>,
     /// The folder that contains `adapter.toml`. `None` for an adapter that has no manifest.
     pub folder: Option<PathBuf>,
-    /// The version of each component, by name.
+    /// The version of each package that the adapter uses, by the package's name.
     pub versions: BTreeMap<String, String>,
     /// A one-line description of the adapter.
     pub about: String,
@@ -231,7 +231,7 @@ impl AdapterCommand {
         self.argv.first().map_or("", String::as_str)
     }
 
-    /// Returns advice for a program that is missing.
+    /// Returns the advice for `AdapterError::NotStarted`: install the adapter, or check `PATH`.
     pub(super) fn advice(&self) -> String {
         match &self.install {
             Some(_) => format!("Install it: redlatch-harness adapter install {}", self.name),

@@ -12,7 +12,7 @@ use redlatch::{Builder, Error, Guard, Redlatch};
 
 use super::serve::{Client, Events, Failure, Granted, Options, serve};
 
-/// The maximum renewal time of a lock, as a multiple of its ttl.
+/// The client keeps renewing a lock from `acquire_renewed` for at most this many ttls.
 const MAX_RENEWED_TTLS: u32 = 100;
 /// How long `quit` waits for background releases.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -67,7 +67,7 @@ pub struct Answer<T> {
     /// When the harness read the reply. The reply describes the client's state a moment before this
     /// time.
     pub read: Instant,
-    /// The outcome.
+    /// The operation's result, or the error that the client reported.
     pub outcome: Result<T, Failure>,
 }
 
@@ -95,7 +95,7 @@ pub enum AdapterError {
         /// A hint on how to fix the problem.
         advice: String,
     },
-    /// The process reports that it cannot work with these nodes or options.
+    /// The process has rejected `init`, for example because it cannot use the nodes or the options.
     #[error("init is refused: {0}")]
     Refused(Failure),
     /// The request timed out. Its reply may still arrive.
@@ -199,7 +199,7 @@ impl Adapter {
     }
 
     /// Acquires a lock on `resource`. The client may wait up to `wait` for another holder. Zero
-    /// means a single attempt.
+    /// asks for a single attempt, although a library may still retry internally.
     pub async fn acquire(
         &mut self,
         resource: &str,

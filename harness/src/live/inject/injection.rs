@@ -1,8 +1,9 @@
 //! Injects one fault of a plan into real servers, links or clients, and ends it again.
 //!
 //! `Injection::run` calls one method for each kind of fault. Most have three steps: begin the
-//! fault, `sustain` it for its planned duration, and undo it. Each returns its evidence. Cuts and
-//! delays return none, because only the command log shows whether they affected a command.
+//! fault, `sustain` it for its planned duration, and undo it. Each returns its evidence. Cuts,
+//! delays and pauses of nodes return none, because only the command log shows whether they affected
+//! a command.
 //!
 //! Faults that aim at one lock use the key of the run's first resource. A *lock command* is one
 //! that may write a lock's key.
@@ -26,7 +27,7 @@ use crate::live::proxy::{self, Connections, Link, LinkId, Match, Rule, Then};
 use crate::live::workload::Order;
 use crate::plan::{Direction, FaultKind, Keep, Tier};
 
-/// The delay between retries.
+/// The polling interval of `set_foreign_key` and `wait_until_fired`.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// How long `occupy_key` tries to set its key, and how long `wait_until_fired` waits for a matching

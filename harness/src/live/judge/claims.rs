@@ -38,7 +38,8 @@ pub(super) struct Claim<'a> {
 pub(super) enum Origin {
     Acquire,
     Extension,
-    /// An extension that was granted after the lease had ended.
+    /// An extension that was granted after the lease had ended, although no majority is known to
+    /// have kept the key in between.
     LateExtension,
 }
 

@@ -283,8 +283,9 @@ fn is_waiting_or_holding(
 #[derive(Clone, Copy)]
 struct Completion {
     at: Duration,
-    /// Whether the client was able to delete its keys. If `false`, the keys may stay until they
-    /// expire.
+    /// Whether the client is expected to have deleted its keys: its acquire failed, or it
+    /// successfully released a lock that it had not reported as lost. If `false`, the keys may stay
+    /// until they expire.
     could_clean_up: bool,
 }
 

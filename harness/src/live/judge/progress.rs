@@ -239,7 +239,8 @@ struct ExtensionCounts {
     failed: usize,
 }
 
-/// Counts the extensions in `window`, leaving out those that had a good reason to fail.
+/// Counts the extensions in `window`. Leaves out extensions of locks that were requested before the
+/// window, and failures near the end of a lease, because a correct client may fail those.
 fn count_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> ExtensionCounts {
     // Ignore failures near the end of the lease. A client that waits for hung nodes may run out of
     // validity, and is then right to fail.

@@ -51,8 +51,8 @@ impl<'a> ScaledRecord<'a> {
         total_overlap(self.stalls.iter(), &span)
     }
 
-    /// Sums the stalls within `span`, except those that are short compared with this run's
-    /// timeouts.
+    /// Sums the stalls within `span` that are longer than the scaled `MIN_STALL`. Shorter stalls
+    /// are negligible compared with this run's timeouts.
     pub(super) fn long_stall_time(&self, span: Range<Duration>) -> Duration {
         let min_length = self.scale.of(MIN_STALL);
         let long_stalls = self.stalls.iter().filter(|stall| stall.end - stall.start > min_length);

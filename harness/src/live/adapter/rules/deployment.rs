@@ -120,7 +120,7 @@ async fn forget_connections(links: &[Link]) {
     }
 }
 
-/// The maximum request size. Scripts are a few kilobytes.
+/// How many bytes of an HTTP request the mock Webdis proxy reads. Lua scripts take a few kilobytes.
 const MAX_REQUEST_BYTES: u64 = 1 << 20;
 
 /// Lets one client take a lock through Webdis-style proxies, which then replay their responses to a

@@ -40,11 +40,11 @@ end";
 /// How the holder loses its lock.
 #[derive(Clone, Copy)]
 pub(crate) enum Loss {
-    /// Its links become unresponsive.
+    /// Just enough of its links become unresponsive that it cannot reach a majority.
     Silent,
-    /// Another holder gets the keys.
+    /// Another holder gets the key on just enough nodes that the rest are not a majority.
     Taken,
-    /// Its keys are deleted.
+    /// Its key is deleted on all nodes.
     Gone,
 }
 

@@ -138,7 +138,7 @@ impl RuleError {
     }
 }
 
-/// An error that prevented the check.
+/// An error that ends the check of an adapter, because no further rule can be tested.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckError {
@@ -394,7 +394,7 @@ impl Client {
         self.adapter.release(handle, self.reply_timeout).await
     }
 
-    /// Acquires a free lock with a single attempt.
+    /// Acquires a free lock with a single request, whose `wait_ms` is 0.
     pub(super) async fn acquire(
         &mut self,
         resource: &str,

@@ -27,7 +27,8 @@ const SPAWN_CHILD: &str = r#"(trap '' TERM
 /// It removes `beat`, and checks whether the file reappears. At its end, it creates `done`.
 const DETECT_CHILD: &str = r#"rm "$0/beat"; sleep 0.3; [ ! -e "$0/beat" ] || touch "$0/overlap"
     touch "$0/done""#;
-/// How long the child keeps running after its parent has ended.
+/// How long the test lets the orphaned child run, on top of the wrapper's startup time. The test
+/// stops the child sooner if the second command has already finished.
 const ORPHAN_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Checks that a lock is held until a command's orphaned child has exited.
@@ -156,7 +157,7 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
     Ok(Outcome::Passed)
 }
 
-/// The servers and the folder that the scripts of one scenario share.
+/// The servers and the folder that the shell scripts of one test share.
 struct Scripts {
     nodes: Vec<Arc<dyn Node>>,
     folder: TempDir,

@@ -85,7 +85,7 @@ impl Injection<'_> {
         Ok(evidence)
     }
 
-    /// Returns `true` if this jump may set the clock of `node`.
+    /// Returns `true` if this jump may really set the clock of `node`, instead of being emulated.
     fn may_move_clock(&self, node: usize) -> bool {
         // Never move a clock in a rehearsal. A user's application keeps using its servers, and may
         // compare their time with its own.
