@@ -87,7 +87,8 @@ impl Redlatch {
         block_on(self.0.try_acquire(resources, options)).map(Guard)
     }
 
-    /// Acquires the lock on `resources` until `deadline`, like [`crate::Redlatch::acquire_by`].
+    /// Acquires the lock on `resources`, and waits for it until `deadline`, like
+    /// [`crate::Redlatch::acquire_by`].
     ///
     /// # Errors
     /// See [`Error`]. The lock is not held then.
@@ -213,7 +214,7 @@ impl Redlatch {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`] for an impossible number of permits.
+    /// [`Error::Invalid`] unless `permits` is 1 to `redlatch::Semaphore::MAX_PERMITS`.
     pub fn semaphore(&self, name: impl Into<Arc<str>>, permits: usize) -> Result<Semaphore, Error> {
         self.0.semaphore(name, permits).map(Semaphore)
     }
@@ -311,7 +312,8 @@ impl Redlatch {
         block_on(self.0.shutdown())
     }
 
-    /// Like [`shutdown`](Self::shutdown), but waits only for `within`.
+    /// Like [`shutdown`](Self::shutdown), but holders get `within` instead of 5 s to finish. If
+    /// some do not finish, the call can take twice that time, and up to 350 ms more.
     pub fn shutdown_within(&self, within: Duration) -> Vec<Resources> {
         block_on(self.0.shutdown_within(within))
     }

@@ -300,9 +300,10 @@ impl Builder {
         Self { connect_timeout, ..self }
     }
 
-    /// Uses `SET NX PX` instead of scripts: for servers that forbid scripts, and the fastest way to
-    /// lock without a fence. There are no fences, no locks on several resources, and no restart
-    /// guard.
+    /// Acquires with `SET NX PX` instead of a script: for servers that forbid scripts, and the
+    /// fastest way to lock without a fence. There are no fences, no locks on several resources, and
+    /// no restart guard. Extending and releasing still need scripts, except on a single server with
+    /// Redis 8.4 or Valkey 9, or later.
     pub fn plain(self) -> Self {
         Self { is_plain: true, ..self }
     }
@@ -413,8 +414,10 @@ impl Builder {
         Self { client_name: Some(name.into()), ..self }
     }
 
-    /// Lets a majority of this client's nodes decide alone, even if one node has a key from a
-    /// client with a different node list. The client does not register its list either.
+    /// Lets a majority of this client's nodes grant a lock, even if one node has the key of a
+    /// client with a different node list. By default, the attempt then fails if the two lists allow
+    /// disjoint majorities. With this setting, the client also does not register its list on the
+    /// nodes.
     pub fn accept_other_nodes(self) -> Self {
         Self { accepts_other_nodes: true, ..self }
     }
@@ -426,8 +429,9 @@ impl Builder {
         Self { query_timeout: ask_timeout, ..self }
     }
 
-    /// Sets how long the client's first acquire waits for the remaining nodes once it has a
-    /// majority. This is for the CLI, which takes only one lock. See [`NodeList::with_first_wait`].
+    /// Sets the minimum time that the client's first acquire allows for the remaining nodes once it
+    /// has a majority. This is for the CLI, which takes only one lock. See
+    /// [`NodeList::with_first_wait`].
     #[doc(hidden)]
     pub fn first_wait(self, first_wait: Duration) -> Self {
         Self { first_wait, ..self }

@@ -34,7 +34,7 @@ pub enum Severity {
     Warning,
 }
 
-/// The subject of a [`Diagnostic`].
+/// The problem that a [`Diagnostic`] reports.
 ///
 /// Match on it to handle or ignore one kind of problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub enum Problem {
         /// Its `appendfsync`.
         appendfsync: String,
     },
-    /// The server is older than those that Redlatch is tested with.
+    /// The server is a Redis older than 6.2, the oldest version that Redlatch is tested with.
     OldServer {
         /// Its version.
         version: String,
@@ -122,7 +122,7 @@ pub enum Problem {
         /// How many permits the other client has.
         theirs: usize,
     },
-    /// The node's median latency is too close to the node timeout.
+    /// The node's median latency is more than half of the node timeout.
     Slow {
         /// The median latency of several replies.
         latency: Duration,

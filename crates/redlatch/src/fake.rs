@@ -171,7 +171,8 @@ pub struct Fake {
 }
 
 impl Fake {
-    /// Gives the lock on `resource` to another client. A current holder keeps it.
+    /// Makes the nodes reject acquires of `resource`, as if another client held its lock. A current
+    /// holder can still extend and release the lock.
     pub fn contend(&self, resource: impl AsRef<[u8]>) {
         lock(&self.cluster.nodes).behavior.taken.insert(self.cluster.key(resource.as_ref()));
     }

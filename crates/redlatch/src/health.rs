@@ -17,7 +17,7 @@ use crate::node::{
     Connection, ListRegistry, Node, NodeError, NodeErrorKind, ServerInfo, is_transport_error,
 };
 
-/// The time limit for checking one node, as a multiple of the timeout for one request.
+/// The time limit for checking one node, as a multiple of `query_timeout`.
 const MAX_TIMEOUTS: u32 = 10;
 /// The maximum time spent on reading a node's clock.
 const MAX_READING: Duration = Duration::from_secs(1);
@@ -28,7 +28,8 @@ const TRIAL_TTL: Duration = Duration::from_secs(10);
 /// The lock names are random, so the check cannot choose their primaries. If the slots are spread
 /// evenly, the chance that a given primary gets no lock is less than one in a million.
 const TRIALS_PER_PRIMARY: usize = 16;
-/// How many times the clock of a node is read: enough for a median.
+/// How many times the check sends `TIME` to a node, unless `MAX_READING` elapses first. That is
+/// enough for a median latency.
 const READINGS: usize = 7;
 /// A node counts as slow if its median latency exceeds `node_timeout / MAX_LATENCY_SHARE`. The
 /// margin is needed because the slowest replies take twice the median or more.
@@ -45,7 +46,7 @@ pub struct HealthReport {
     pub diagnostics: Vec<Diagnostic>,
 }
 
-/// Properties of a node.
+/// The server version, latency and clock that the health check found for one node.
 ///
 /// Use it to show the server and the latency of each node in a [`HealthReport`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -429,7 +430,8 @@ impl Prober<'_> {
     }
 }
 
-/// Finds the problem in one server's reply to `CONFIG GET`.
+/// Returns a problem unless one server's reply to `CONFIG GET` shows that it always syncs its
+/// append-only file before it replies.
 fn sync_problem_of(reply: redis::Value) -> Option<Problem> {
     let settings: HashMap<String, String> = match reply.extract_error() {
         Ok(value) => redis::from_redis_value(value).unwrap_or_default(),

@@ -168,8 +168,9 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
     waiters.into_iter().map(|(_, client)| client).collect()
 }
 
-/// Runs a query on one node, with `query_timeout` as its time limit. This is for requests that no
-/// lock depends on, such as an inspection.
+/// Runs a query on one node, with `query_timeout` as its time limit. If the query times out on an
+/// idle connection that is then replaced, runs it once more. This is for requests that no lock
+/// depends on, such as an inspection.
 pub(crate) async fn query<T, F: Future<Output = Result<T, NodeError>>>(
     node: &Arc<Node>,
     query: impl Fn(Connection) -> F,

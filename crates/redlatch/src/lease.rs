@@ -24,7 +24,7 @@ pub struct LeaseParts {
     pub fence: Option<u64>,
     /// The ttl of the lock. Extensions use it too.
     pub ttl: Duration,
-    /// When the lock ends, by the wall clock of the machine that acquired it.
+    /// When the lock ends, by the wall clock of the machine that took it out of its guard.
     pub valid_until: SystemTime,
 }
 

@@ -56,7 +56,8 @@ pub enum Kind {
 pub struct Label {
     /// Its name.
     pub name: &'static str,
-    /// Its values. Empty for the names of nodes.
+    /// Its possible values. Empty for the label `node`, whose values are the names of the client's
+    /// nodes.
     pub values: &'static [&'static str],
 }
 

@@ -14,12 +14,13 @@ use crate::ending::Work;
 /// lock itself. This is safe even if the future is polled later: work that has lost its lock never
 /// resumes.
 const POLL_GRACE: Duration = Duration::from_millis(100);
-/// `shutdown` releases the locks of holders that have not finished in time. It waits at least this
-/// long for those releases, even if `within` is zero.
+/// `shutdown` releases the locks of holders that have not finished in time. It allows those
+/// releases at least this much time, even if `within` is zero.
 const MIN_RELEASE_TIME: Duration = Duration::from_millis(250);
 
 impl Redlatch {
-    /// How long [`shutdown`](Self::shutdown) waits by default: 5 s.
+    /// How long [`shutdown`](Self::shutdown) gives holders to finish before they lose their locks:
+    /// 5 s.
     pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Closes the client, so that the program can exit. You can call this at any moment.
@@ -54,7 +55,7 @@ impl Redlatch {
         self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await
     }
 
-    /// Like [`shutdown`](Self::shutdown), but waits only for `within`.
+    /// Like [`shutdown`](Self::shutdown), but holders get `within` instead of 5 s to finish.
     ///
     /// If locks are still held or jobs are not yet marked as done by then, it waits as long again,
     /// and up to 350 ms more. Allow for two round trips to the nodes, or the keys of a dropped

@@ -368,7 +368,8 @@ impl Guard {
         if self.is_valid() { Some(output) } else { None }
     }
 
-    /// Like [`run`](Self::run), and also fails if the release shows that the lock was lost.
+    /// Calls [`run`](Self::run), and then releases the lock. Also fails if the release shows that
+    /// the lock was lost.
     pub(super) async fn run_and_release<T>(
         self,
         work: impl AsyncFnOnce(LeaseView) -> T,
@@ -382,6 +383,7 @@ impl Guard {
     }
 
     /// Releases the lock before it returns `failure`, because the request may end right afterwards.
+    /// A client that releases in the background returns `failure` immediately.
     pub(super) async fn fail<E>(self, failure: E) -> E {
         self.release_after_work().await;
         failure

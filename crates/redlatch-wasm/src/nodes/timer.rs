@@ -48,8 +48,8 @@ pub(crate) async fn within<T>(timeout: Duration, future: impl Future<Output = T>
     }
 }
 
-/// Calls `wake` after `delay`. Outside of a Worker's request, no timer can be set, and `wake` is
-/// never called.
+/// Calls `wake` after `delay`. In a Worker, no timer can be set outside of a request, and `wake` is
+/// then never called.
 pub(super) fn start_timer(wake: &Function, delay: Duration) -> JsValue {
     // Round up to whole milliseconds. workerd drops the fraction of a delay, and a deployed
     // Worker's clock advances by exactly the whole milliseconds. Without rounding up, a lock whose

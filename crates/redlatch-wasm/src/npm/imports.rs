@@ -19,7 +19,8 @@ extern "C" {
 
     /// `Steps` of recipes/shared.ts.
     pub type Steps;
-    /// Passes the next step of a recipe: its kind, the delay before it, and its details.
+    /// Passes the next step of a recipe: its kind, the delay before it, and up to three numbers.
+    /// `Core::mark_step`, `Core::search_step` and `Core::contest_step` say what the numbers mean.
     #[wasm_bindgen(method)]
     pub fn step(this: &Steps, kind: i32, after: f64, first: f64, second: f64, third: f64);
 

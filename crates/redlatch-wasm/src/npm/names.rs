@@ -22,7 +22,8 @@ pub enum Input {
     /// Stops managing the lock without releasing it. Its keys expire, unless another lock adopts
     /// the lease.
     Detach,
-    /// The lock's request ended long ago. The lock is dropped without a command or a callback.
+    /// Drops the lock without a command or a callback, for example because its Worker request ended
+    /// long ago.
     Forget,
 }
 
@@ -74,7 +75,7 @@ pub enum Answer {
     Rejected,
     /// The node is quarantined, and does not vote yet.
     Quarantined,
-    /// The command could not be sent, or the reply was not understood.
+    /// The command could not be sent, or the reply was an error or was not understood.
     Failed,
     /// The node has not replied in time.
     Overdue,

@@ -34,7 +34,8 @@ impl Core {
     }
 
     /// Returns how long a candidate pauses after `failure`, or -1 if `lead` must fail. `denials` is
-    /// the state of the candidacy: see [`Candidacy::handle_failure`].
+    /// how often the candidate was denied access since it last found the lock held: see
+    /// [`Candidacy::handle_failure`].
     pub fn lead_pause(&self, denials: u32, failure: u32) -> f64 {
         or_negative(Candidacy { denials }.handle_failure(failure_of(failure)))
     }

@@ -26,9 +26,11 @@ pub enum Setting {
     NodeTimeout,
     /// A lock is granted only if its remaining validity exceeds this.
     MinValidity,
-    /// How long to keep retrying; 0 means one attempt.
+    /// How long to keep retrying. With 0, the call does not wait for a holder. It may still retry a
+    /// few times, for example after a split vote.
     Wait,
-    /// The maximum number of attempts.
+    /// The maximum number of attempts. A few retries after a split vote do not count, unless the
+    /// delays are set too and the wait is not 0.
     MaxAttempts,
     /// The shortest delay before the next attempt.
     MinDelay,
@@ -36,8 +38,8 @@ pub enum Setting {
     MaxDelay,
     /// The maximum hold time of an automatically renewed lock. If unset, the lock is not renewed.
     MaxHold,
-    /// Set only if each command is an HTTP request. Despite the name, the value is a count: how
-    /// many requests the call needs for purposes other than this lock.
+    /// Set only if a node is reached over HTTP, or over a Worker's socket. Despite the name, the
+    /// value is a count: how many requests the call needs for purposes other than this lock.
     IsHttp,
     /// 1 for the plain dialect.
     IsPlain,
@@ -55,7 +57,7 @@ pub enum Setting {
     IsWinner,
     /// 1 for a single attempt that is not retried after a split vote.
     IsOnlyAttempt,
-    /// 1 if the platform counts the HTTP requests.
+    /// 1 if the platform limits the number of HTTP requests per invocation, as Workers do.
     IsMetered,
 }
 

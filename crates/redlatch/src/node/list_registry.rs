@@ -54,7 +54,8 @@ impl ListRegistry {
     }
 
     /// Stores the node list on the nodes, in the background, if the schedule says that this is due.
-    /// `ttl` is the ttl of the lock that is being acquired.
+    /// `ttl` is the ttl of the lock that is being acquired or extended, which the stored list has
+    /// to outlast.
     pub(crate) fn register(self: &Arc<Self>, ttl: Duration) {
         if self.accepts_other_nodes {
             return;

@@ -73,7 +73,7 @@ impl Node {
     }
 
     /// Tries to replace the unresponsive connection with this `generation`. Returns the new
-    /// connection, or the old one if it receives a reply meanwhile.
+    /// connection, or the old one if it receives a reply meanwhile. Fails if neither happens.
     pub(crate) async fn replacement(
         self: &Arc<Self>,
         generation: u64,
@@ -130,8 +130,8 @@ impl Node {
         }
     }
 
-    /// Runs `attempt`. If it times out, and the connection turns out to need replacing, runs it
-    /// once more on the new connection.
+    /// Runs `attempt`. If it times out on an idle connection, and that connection is then replaced,
+    /// runs it once more on the new connection.
     pub(crate) async fn retry_after_timeout<T, F: Future<Output = Result<T, NodeError>>>(
         self: &Arc<Self>,
         attempt: impl Fn() -> F,
@@ -221,7 +221,9 @@ impl Node {
         }
     }
 
-    /// Returns `true` if the connection was replaced during a call that started at `begun`.
+    /// Returns `true` if an idle connection was replaced during a call that started at `begun`.
+    /// Always returns `false` if the node has replied during the call, or within `MIN_IDLE` before
+    /// it.
     ///
     /// If the connection was idle before the call and this is its first fault, waits for the
     /// running probe or reconnect, within the connect timeout. Later faults get no such wait, so
@@ -255,8 +257,8 @@ fn elapsed(since: &AtomicU64, now: Instant) -> Duration {
 
 /// Decides whether to retry a call that started at `begun` and failed to reach a majority.
 ///
-/// Returns `true` if at least one connection has been replaced since `begun`, and a majority of the
-/// nodes have either replied or got a new connection.
+/// Returns `true` if at least one idle connection has been replaced since `begun`, and a majority
+/// of the nodes have either replied or got a new connection.
 pub(crate) async fn is_worth_retrying(nodes: &[Arc<Node>], begun: Instant) -> bool {
     let check = |node: &Arc<Node>| {
         let node = node.clone();

@@ -100,9 +100,10 @@ impl ServerInfo {
         self.servers.iter().any(|it| it.has_mode("cluster"))
     }
 
-    /// Returns `true` if `INFO` describes one standalone server. This rules out most proxies, which
-    /// refuse `INFO`, name another mode, or have no `run_id`. A proxy that forwards `INFO` to a
-    /// server passes this test, and [`shards`](super::shards) has to detect it.
+    /// Returns `true` if `INFO` describes one standalone server, unless that is a Redis older than
+    /// `MIN_VERSION`. This rules out most proxies, which refuse `INFO`, name another mode, or have
+    /// no `run_id`. A proxy that forwards `INFO` to a server passes this test, and
+    /// [`shards`](super::shards) has to detect it.
     pub(crate) fn is_standalone(&self) -> bool {
         let is_recent = |it: &Server| it.run_id().is_some() && it.age().is_none();
         self.only().is_some_and(|it| it.has_mode("standalone") && is_recent(it))
@@ -126,7 +127,8 @@ impl ServerInfo {
     }
 
     /// Returns `true` if the server refuses locks unless replicas follow it
-    /// (`min-replicas-to-write`).
+    /// (`min-replicas-to-write`). Returns `false` for a Redis older than 6.2.7, whose scripts
+    /// ignore that setting.
     pub(crate) fn needs_replicas(&self) -> bool {
         let server = self.only().filter(|it| it.version_below(MIN_VERSION_FOR_REPLICAS).is_none());
         server.and_then(|it| field(&it.replication, "min_slaves_good_slaves:")).is_some()

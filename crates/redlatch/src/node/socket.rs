@@ -58,7 +58,8 @@ pub(crate) trait Channel: Send + Sync {
         None
     }
 
-    /// Returns the channel's own way to subscribe, if it has one.
+    /// Returns a `Subscriber` if this channel is an application's `Transport` that may be able to
+    /// subscribe.
     fn subscriber(&self) -> Option<&dyn Subscriber> {
         None
     }

@@ -18,8 +18,9 @@ pub(crate) type Listening = BoxFuture<'static, ()>;
 impl Node {
     /// Returns `true` if the client can subscribe to notifications of the node.
     ///
-    /// In a Redis Cluster, `PUBSUB NUMSUB` does not count the subscribers of other servers
-    /// (`pubsub.c` of Redis 7.0.15). The scripts would not see such a waiter, and never notify it.
+    /// Always `false` for a Redis Cluster. There, `PUBSUB NUMSUB` does not count the subscribers of
+    /// other servers (`pubsub.c` of Redis 7.0.15). The scripts would not see such a waiter, and
+    /// never notify it.
     pub(crate) fn can_notify(&self) -> bool {
         matches!(self.endpoint, Endpoint::Client(_) | Endpoint::Sentinels(_))
             || matches!(&self.endpoint, Endpoint::Connection(it) if it.subscriber().is_some())

@@ -199,7 +199,8 @@ impl Redlatch {
     }
 
     /// Extends `claim` to the full ttl in `options`. The claim is the short-lived lock with which
-    /// this client has won a run. If the extension fails, the claim is released.
+    /// this client has won a run. Retries a failed extension until the claim has only
+    /// `LAST_EXTENSION` left, and then releases the claim.
     async fn prolong(
         &self,
         claim: Guard,

@@ -121,7 +121,8 @@ impl Fake {
         self.client.runtime.steady()
     }
 
-    /// Gives the lock on `resource` to another client. A current holder keeps it.
+    /// Makes the nodes reject acquires of `resource`, as if another client held its lock. A current
+    /// holder can still extend and release the lock.
     pub fn contend(&self, resource: impl AsRef<[u8]>) {
         self.nodes.borrow_mut().behavior.taken.insert(self.key(resource.as_ref()));
     }

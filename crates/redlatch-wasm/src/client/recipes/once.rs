@@ -20,8 +20,8 @@ impl Redlatch {
     /// that case, returns `None`.
     ///
     /// With [`Options::wait`], it first waits until the job is done or the wait times out. Without
-    /// that option, it skips a running job. During an outage it retries for 10 s or half of `keep`,
-    /// whichever is less.
+    /// that option, it skips a running job. If it has no wait and meets an outage, it retries for
+    /// 10 s or half of `keep`, whichever is less.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
     /// the nodes remember the run. It must exceed the longest delay of any replica, including clock
@@ -195,7 +195,8 @@ impl Redlatch {
     }
 
     /// Extends a *claim*, the short-lived lock that an attempt acquires, into a lock with these
-    /// options. If that fails, the claim is released.
+    /// options. Retries a failed extension until the claim has only `LAST_EXTENSION` left, and then
+    /// releases the claim.
     async fn prolong(
         &self,
         claim: Guard,
