@@ -20,7 +20,8 @@ pub enum Agreement {
         /// One node of that majority.
         node: NodeId,
     },
-    /// No majority agrees: a client is acquiring or releasing the lock, or too few nodes replied.
+    /// No majority agrees, for example because a client is acquiring or releasing the lock, or too
+    /// few nodes replied.
     Undecided,
 }
 

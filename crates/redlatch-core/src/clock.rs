@@ -54,8 +54,8 @@ impl NodeClock {
         *ahead = (*ahead).max(least).min(most);
     }
 
-    /// Returns the median node's time when the client's clock shows `unix_micros`. One node with a
-    /// wrong clock does not matter.
+    /// Returns the median node's time when the client's clock shows `unix_micros`. With three or
+    /// more nodes, one node with a wrong clock does not matter.
     #[must_use]
     pub fn correct(&self, unix_micros: u64) -> u64 {
         self.median(unix_micros, Some(unix_micros))

@@ -53,8 +53,8 @@ impl CommandId {
         self.sent
     }
 
-    /// Returns the request that the command belongs to. The replies of all nodes to one request
-    /// form one vote.
+    /// Returns the request that the command belongs to, such as one attempt or one extension. The
+    /// replies of all nodes to one request form one vote.
     #[must_use]
     pub const fn question(&self) -> Question {
         let (kind, round) = match self.kind {
@@ -70,7 +70,8 @@ impl CommandId {
     }
 }
 
-/// One logical request, made up of commands to several nodes. Their replies form one vote.
+/// One logical request, such as an attempt, an extension or a release. It is made up of commands to
+/// several nodes, whose replies form one vote.
 #[doc(alias = "Request")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Question {
@@ -210,7 +211,7 @@ pub struct Hints {
     /// The first four bytes of the token that has caused a rejection, as a big-endian number.
     pub holder: Option<u32>,
     /// The key already had this acquire's token, or the reply does not rule that out. The node may
-    /// be the same server as another node.
+    /// then be the same server as another node, whose acquire has set the key.
     pub may_have_had_token: bool,
     /// The wall clock of a node that has rejected an acquire, in milliseconds since 1970.
     pub node_millis: Option<u64>,

@@ -36,14 +36,16 @@ pub const WORKER_IDLE: Duration = Duration::from_secs(6);
 /// A Cloudflare Worker's idle timeout for a connection that still has a renewal or a release to
 /// send.
 pub const WORKER_HELD_IDLE: Duration = Duration::from_secs(60);
-/// The maximum number of a Cloudflare Worker's invocations whose connections are told apart without
-/// a hint. Each of them adds about 20 µs to the first command of another invocation.
+/// How many recent invocations of a Cloudflare Worker are probed to find the running one, and with
+/// it the connections that it may use. Each of them adds about 20 µs to the first command of
+/// another invocation.
 pub const WORKER_INVOCATIONS: usize = 64;
 /// The bounds of the exponential backoff for a Cloudflare Worker's reconnects. Each connection may
 /// count as a subrequest, so an invocation backs off from its second failed connection on.
 pub const WORKER_MIN_PAUSE: Duration = Duration::from_millis(100);
 pub const WORKER_MAX_PAUSE: Duration = Duration::from_secs(2);
-/// The time that a Cloudflare Worker allows for the handshakes with a distant server.
+/// How long a Cloudflare Worker's handshakes with a distant server are assumed to take. A command's
+/// timeout counts as short if it is less than this.
 pub const WORKER_HANDSHAKES: Duration = Duration::from_secs(1);
 pub const WORKER_SHORT_TIMEOUT: &str =
     "if the server is far away, raise the node timeout, which is a third of a short ttl";

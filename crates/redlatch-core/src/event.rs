@@ -15,7 +15,8 @@ pub enum Event {
     Granted(Lease),
     /// An attempt failed, and will be retried.
     Retrying {
-        /// When the next attempt begins.
+        /// When the next attempt is scheduled. While the lock waits in the nodes' queues, the
+        /// attempt can begin earlier or later.
         at: Instant,
         /// Why the attempt failed.
         cause: Cause,
@@ -63,9 +64,9 @@ pub enum Cause {
         /// The time until a majority may be free, according to the nodes' replies.
         retry_after: Option<Duration>,
     },
-    /// Too few nodes replied.
+    /// Too few nodes gave a usable reply, for example because of timeouts, errors or denied access.
     NoQuorum,
-    /// The ttl was used up before enough nodes agreed.
+    /// Before enough nodes agreed, the validity ran out or fell to the configured minimum (R2).
     TooLate,
     /// Too few nodes vote, because some may have lost keys (R16).
     Quarantined {

@@ -24,7 +24,8 @@ pub const QUARANTINE_TEXT: &str =
 pub const LATE_TEXT: &str =
     "the answers came after the node timeout, because the nodes were slow or the program was busy";
 
-/// The content of a lock's key on one node. Later variants are less likely to go away.
+/// The content of a lock's key on one node. The variants are ordered: the later a variant, the less
+/// likely it is that the key becomes free soon.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Content {

@@ -188,7 +188,8 @@ impl fmt::Display for TokenError {
 impl core::error::Error for TokenError {}
 
 /// A fencing token. It is larger than the fence of every grant that completed before this lock was
-/// requested, and is never issued twice (R15).
+/// requested, and is never issued twice (R15). The exception is that readers of a shared lock can
+/// have the same fence (R19).
 ///
 /// A resource that rejects a fence lower than the highest it has seen is safe from a holder that
 /// acts after its lease has ended. Fences stay below 2^53, so that Lua and JavaScript hold them
@@ -444,11 +445,11 @@ impl Default for Drift {
 /// A held lock: its token, its fence, and the end of its validity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
-    /// The value on the nodes.
+    /// The token that identifies the holder on the nodes.
     pub token: Token,
     /// The fence, if one was requested.
     pub fence: Option<Fence>,
-    /// When the lock stops being held, whatever the nodes reply.
+    /// When the lock stops being held, unless it is extended first. No later reply revives it.
     pub valid_until: Instant,
 }
 

@@ -147,8 +147,8 @@
 //! An acquire that arrives after its release keeps its key for one ttl, unless its reply reaches
 //! the session (R6). So if an acquire is in flight on an unresponsive connection, send its release
 //! on that connection too, or wait for the late reply. If redis-rs has dropped that reply after its
-//! own timeout, the reply to a later command on that connection can stand in for it. These cases
-//! remain:
+//! own timeout, the reply to a later command on that connection can stand in for it. A late key can
+//! still stay for one ttl in these cases:
 //!
 //! - Over REST, a request stalls for longer than the node timeout. Its release cannot follow it on
 //!   the same connection.

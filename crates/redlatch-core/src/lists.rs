@@ -123,7 +123,8 @@ pub struct Comparison {
 
 impl Comparison {
     /// Begins a comparison for nodes with these addresses. A node with an empty address gets an id
-    /// derived from `random`, so a client should always pass the same number.
+    /// derived from `random`. To keep that id stable, a client should pass the same `random` to all
+    /// its comparisons.
     pub fn new<'a>(quorum: Quorum, names: impl Iterator<Item = &'a [u8]>, random: u64) -> Self {
         let mut proposed = [0; MAX_NODES];
         for ((id, name), index) in proposed.iter_mut().zip(names).zip(0..) {
@@ -284,7 +285,8 @@ pub fn server_id(reply: &[u8]) -> Option<&[u8]> {
     (id.len() > MIN_ID_DIGITS && id.iter().any(|digit| *digit != b'0')).then_some(id)
 }
 
-/// Reads the previous client's restart guard from a node's reply; zero if that client had none.
+/// Returns the restart guard of the client that last registered its list on the node that sent
+/// `reply`. It is zero if that client had none, and `None` if the reply names no guard.
 #[must_use]
 pub fn restart_guard(reply: &[u8]) -> Option<Duration> {
     let millis = field(reply, b"guard=").filter(|millis| !millis.is_empty())?;

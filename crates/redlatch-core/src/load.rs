@@ -30,7 +30,7 @@ use crate::inspection::WRONG_TYPE;
 use crate::wire::{contains, fingerprint, is_denied};
 use crate::{Response, Session};
 
-/// The state of an attempt that has a slot.
+/// Whether an attempt still needs its slot.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotUse {
@@ -49,8 +49,9 @@ pub fn hash<'a>(names: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     names.into_iter().fold(0, |hash: u64, name| hash.rotate_left(1) ^ fingerprint(name))
 }
 
-/// Returns `true` if an attempt's errors indicate an outage. `errors` has a message for each node,
-/// which is empty unless the node has failed or timed out.
+/// Returns `true` if an attempt met an outage: at least half of the nodes have an error that
+/// affects all locks. `errors` has a message for each node, which is empty unless the node has
+/// failed or timed out.
 pub fn is_outage(errors: &[impl AsRef<[u8]>]) -> bool {
     2 * errors.iter().filter(|error| concerns_all_locks(error.as_ref())).count() >= errors.len()
 }
@@ -83,7 +84,8 @@ pub const OVERLOADED: &str =
     "this client is overloaded, and could not begin the call in time; start fewer calls at once";
 
 /// How many locks may still be cleaning up after their callers are done with them. Such a lock
-/// waits for late replies, and retries releases on unresponsive nodes.
+/// waits for late replies, and retries releases on unresponsive nodes. `Session::limit_lingering`
+/// allows more if their keys may block a majority.
 #[doc(hidden)]
 pub const MAX_LINGERING: usize = 4_096;
 
@@ -98,7 +100,8 @@ pub const MAX_PIPELINE_KIB: usize = 1_024;
 
 /// The maximum number of commands in one request.
 pub const MAX_PIPELINE: usize = 64;
-/// The maximum number of pipeline requests in flight to one node.
+/// The maximum number of pipeline requests in flight to one node, unless a full pipeline is
+/// waiting: see `MAX_FULL_REQUESTS`.
 ///
 /// With a limit of one, a lost request would block all commands, and a slow node would not get its
 /// release before an edge runtime freezes the client.
@@ -115,9 +118,11 @@ pub const ASSUMED_TRIP: Duration = Duration::from_millis(200);
 /// one, up to this bound. Without these extra requests, thousands of locks could not be renewed in
 /// time. In Cloudflare Workers, the limit is never raised.
 pub const MAX_FULL_REQUESTS: usize = 32;
-/// The HTTP statuses with which a proxy responds to an unknown path.
+/// The HTTP statuses with which a proxy responds to an unknown path. In response to a pipeline,
+/// they suggest that the proxy has no pipeline support.
 pub const NO_PIPELINE_STATUSES: [u16; 5] = [400, 403, 404, 405, 501];
 /// How long a proxy without pipeline support is sent single commands.
 pub const PIPELINE_PAUSE: Duration = Duration::from_secs(60);
-/// How many busy invocations of a Cloudflare Worker one client distinguishes.
+/// For how many busy invocations of a Cloudflare Worker a client keeps separate queues. Beyond
+/// that, it forgets the least recently used queue.
 pub const MAX_INVOCATIONS: usize = 8;

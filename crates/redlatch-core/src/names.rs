@@ -55,9 +55,11 @@ pub const QUEUE_MS: u64 = 60_000;
 /// How long a poller's queue entry lasts at most, counted from the release with which it joined
 /// (R18). A waiting writer keeps new readers out for the same time (R19).
 pub const PLACE_MS: u64 = 6_000;
-/// By how much a proposed fence may differ from the node's time (R15).
+/// How far a client's proposed fence, which is its wall-clock time, may be from a node's clock.
+/// Beyond that, the node uses its own clock instead (R15).
 pub const PROPOSAL_TOLERANCE_US: u64 = 250_000;
-/// How many members of a queue a node scans in one step.
+/// How many members of a queue a script reads at most in one range query or loop, so that a long
+/// queue does not slow the node down.
 pub const MAX_STEPS: u64 = 100;
 
 /// The status codes with which a script's reply begins.

@@ -81,8 +81,8 @@ impl NodeList {
     /// An address is `HOST:PORT`, followed by `/DATABASE` unless the database is 0. If an address
     /// is missing or empty, the client neither marks its tokens nor checks other clients' tokens.
     ///
-    /// Clients may use different addresses for the same server. That occasionally costs them an
-    /// attempt.
+    /// Clients may use different addresses for the same server. Their lists then look different, so
+    /// an attempt can fail until the client has seen the other list on enough of its nodes (R20).
     pub fn new<'a>(quorum: Quorum, addresses: impl Iterator<Item = &'a [u8]>) -> Self {
         Self {
             own: Digest::of_list(quorum, addresses),
@@ -162,8 +162,9 @@ impl NodeList {
             self.clock.narrow(id.node, id.sent.as_nanos() / 1_000, now.as_nanos() / 1_000, millis);
         }
         self.first_wait_nanos = 0;
-        // If the key already had our token, request a check of the server ids. Two nodes may be the
-        // same server, although a proxy that replays a command has the same effect.
+        // If the key already had our token, request a check of the server ids. The token suggests
+        // that two nodes are the same server. It is no proof, because a proxy that replays a
+        // command has the same effect.
         if hints.may_have_had_token && self.servers == Servers::Unchecked {
             self.servers = Servers::Suspect;
         }

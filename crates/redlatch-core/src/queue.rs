@@ -26,7 +26,8 @@ pub enum Waiting {
     /// The client has subscribed. The node treats it as a poller if notifications cannot reach it.
     Listens(u16),
     Polls(u16),
-    /// The client cannot join the queue, but keeps new readers out.
+    /// The client waits without joining the queue, for example because its lock has several keys.
+    /// It still keeps new readers out.
     Outside(u16),
     /// The client only queries its status in the queue. This release deletes nothing.
     Peeks,
@@ -160,13 +161,14 @@ impl Notifications {
         !self.notified.is_empty()
     }
 
-    /// Returns `true` if a majority has reserved the key for this waiter.
+    /// Returns `true` if a majority has reserved the key for this waiter, unless `is_ignored` is
+    /// set.
     pub(crate) const fn is_our_turn(&self, quorum: Quorum) -> bool {
         !self.is_ignored && self.notified.len() >= quorum.majority()
     }
 
     /// Returns `true` if a majority will notify this waiter, so that an earlier retry is of little
-    /// use.
+    /// use. Returns `false` while `is_ignored` is set.
     pub(crate) const fn is_queued(&self, quorum: Quorum) -> bool {
         !self.is_ignored && self.queued.len() >= quorum.majority()
     }

@@ -5,7 +5,7 @@ use core::fmt;
 /// The maximum number of nodes for a lock.
 pub const MAX_NODES: usize = 16;
 
-/// One of the lock's Redis nodes, by its index in the list that all clients share.
+/// One of the lock's Redis nodes, by its index in this client's list of nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(u8);
 

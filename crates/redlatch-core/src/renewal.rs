@@ -56,8 +56,8 @@ pub(crate) fn try_again_at(now: Instant, valid_until: Instant, validity_nanos: u
     now.plus_nanos((left / 4).max(min_step(validity_nanos)))
 }
 
-/// Returns the minimum time between two extensions, so that there are at most 64 per validity
-/// period.
+/// Returns the minimum delay before a renewal or the retry of an extension, so that the timer
+/// starts at most 64 extensions per validity period.
 const fn min_step(validity_nanos: u64) -> u64 {
     validity_nanos / 64
 }

@@ -70,7 +70,8 @@ impl Retry {
         Self::attempts(NonZeroU32::MIN)
     }
 
-    /// Creates a policy with at most `max_attempts` attempts, however long they take.
+    /// Creates a policy with at most `max_attempts` attempts, however long they take. Free
+    /// attempts, such as split votes, do not count.
     #[must_use]
     pub const fn attempts(max_attempts: NonZeroU32) -> Self {
         Self {
@@ -88,8 +89,8 @@ impl Retry {
     /// Creates a policy with as many attempts as fit into `wait`.
     ///
     /// The first attempt is always made, and gets its full time; every later attempt ends when the
-    /// wait ends. While an `Endpoint` holds back the first attempt during a burst, only an outage
-    /// uses up the wait.
+    /// wait ends. In a burst of calls, an `Endpoint` may queue the first attempt. The time in that
+    /// queue counts towards the wait only during an outage.
     #[must_use]
     pub const fn within(wait: Duration) -> Self {
         Self { wait_nanos: nanos(wait), ..Self::attempts(NonZeroU32::MAX) }
@@ -110,7 +111,7 @@ impl Retry {
         Self { first: First::WithTheWait, ..self }
     }
 
-    /// Limits the policy to `max_attempts` attempts.
+    /// Limits the policy to `max_attempts` attempts, not counting free attempts.
     #[must_use]
     pub const fn with_max_attempts(self, max_attempts: NonZeroU32) -> Self {
         Self { max_attempts: max_attempts.get(), ..self }
@@ -118,9 +119,9 @@ impl Retry {
 
     /// Allows up to `free_attempts` attempts that do not count towards the maximum.
     ///
-    /// An attempt is free if some nodes accepted it and others did not, because several clients
-    /// tried concurrently and the lock may have no owner. It is also free if the waiter made it
-    /// only to [start listening](crate::Lock::handle_listening).
+    /// A failed attempt is free if some nodes accepted it and others rejected it. Several clients
+    /// may then have tried concurrently, so the lock may have no owner. An attempt is also free if
+    /// the waiter made it only to [start listening](crate::Lock::handle_listening).
     #[must_use]
     pub const fn with_free_attempts(self, free_attempts: u8) -> Self {
         Self { free_attempts, ..self }

@@ -10,9 +10,10 @@ use crate::wire::{Compare, Dialect};
 pub const WAIT: Duration = Duration::from_secs(10);
 /// How long a lock is renewed while its work runs.
 pub const MAX_HOLD: Duration = Duration::from_secs(3_600);
-/// The timeout for a query that no lock depends on.
+/// The default timeout for a command that is not a vote on a lock, such as one that inspects a key.
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node that stays a replica gets a new connection at most this often.
+/// A client replaces a connection that leads to a replica, because a new connection may reach the
+/// primary. It does so at most this often for each node.
 pub const REPLICA_PAUSE: Duration = Duration::from_secs(1);
 /// A timer that fires this late shows that the clock was frozen, as a Cloudflare Worker's clock is
 /// during computation.
@@ -75,7 +76,7 @@ pub fn restart_guard(dialect: Dialect) -> Option<Duration> {
     restart_guard.map(Ttl::as_duration)
 }
 
-/// Refuses a lock or an extension that is [too long](ABOVE_GUARD).
+/// Refuses a lock or an extension whose `ttl` [exceeds the restart guard](ABOVE_GUARD).
 pub fn check_ttl(dialect: Dialect, ttl: Ttl) -> Result<(), Refusal> {
     let is_above = restart_guard(dialect).is_some_and(|guard| ttl.as_duration() > guard);
     if is_above { Err(ABOVE_GUARD) } else { Ok(()) }

@@ -36,8 +36,8 @@ pub enum Link {
     Requests,
 }
 
-/// A class of queued calls. The lanes share the slots, so that waiters' retries cannot block calls
-/// for free locks, and new calls cannot starve retries.
+/// Whether a queued call waits to make its first attempt or a retry. The lanes share the slots, so
+/// that waiters' retries cannot block calls for free locks, and new calls cannot starve retries.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
@@ -71,10 +71,11 @@ pub struct Sample {
 ///
 /// **Outages.** A timeout says nothing about the link's capacity, so it does not change the size.
 /// Instead the window is *throttled*: [`limit`](Self::limit) drops to a few probe attempts, until
-/// the first reply restores it. An outage is *spurious* if a reply arrives before the outage is
-/// confirmed. After a spurious outage on a distant link, the next outage must be confirmed before
-/// the limit drops. Such a link may stall intermittently, and throttling would stop the attempts
-/// just when they can succeed.
+/// the first reply ends the outage. If the outage was confirmed, the size then shrinks by up to
+/// half. An outage is *spurious* if a reply arrives before the outage is confirmed. After a
+/// spurious outage on a distant link, the next outage must be confirmed before the limit drops.
+/// Such a link may stall intermittently, and throttling would stop the attempts just when they can
+/// succeed.
 ///
 /// **Order.** If callers have deadlines, a FIFO queue is metastable: after a hang, it starts only
 /// calls that are about to be cancelled, and never drains (Bronson et al., "Metastable Failures in
@@ -95,8 +96,8 @@ pub struct Policy {
     /// The lowest latency of any reply. Unlike `base_nanos`, it never rises.
     lowest_nanos: u64,
     /// Whether the link has a long round trip: its latency exceeds half the node timeout, and yet
-    /// many attempts can succeed concurrently. A slow transport would queue them past their
-    /// timeout.
+    /// many attempts can succeed concurrently. A slow transport can have the same latency, but
+    /// would queue that many attempts past their timeout.
     is_distant: bool,
     /// Since when every reply has been slower than the target latency; `None` if the latest was
     /// not.
@@ -271,9 +272,10 @@ impl Policy {
             self.base_nanos = self.smoothed_nanos;
         }
 
-        // A queue on a slow transport can inflate the base latency, so trust it only above the
-        // initial window. A link that stalls from the start never gets that far, because it is
-        // throttled. It proves distant by the lowest latency, which no queue inflates.
+        // Decide whether the link is distant. Queueing on a slow transport can inflate the base
+        // latency, so use it only if more than `initial` attempts were in flight. A link that
+        // stalls from the start is throttled, and never has that many. So with fewer attempts, use
+        // the lowest latency, which queueing does not inflate.
         self.lowest_nanos = self.lowest_nanos.min(latency);
         let trusted = if sample.in_flight > initial { self.base_nanos } else { self.lowest_nanos };
         self.is_distant |= sample.in_flight > min && trusted > nanos(sample.node_timeout) / 2;

@@ -16,7 +16,8 @@ pub(crate) struct Attempt {
     token: Token,
     proposal: Option<Proposal>,
     round: Round,
-    /// The end of the application's wait. Nothing is granted from then on (R13).
+    /// The end of the application's wait. Nothing is granted from then on (R13). It is
+    /// `Instant::MAX` if this attempt may outlast the wait, as a first attempt does by default.
     wait_deadline: Instant,
     /// For each node, the time until it can accept, in milliseconds and rounded up. That is the
     /// key's ttl if the node rejected, or the rest of its quarantine. It is `u32::MAX` if a
@@ -329,8 +330,9 @@ impl Attempt {
         }
     }
 
-    /// Returns `true` for a split vote: some nodes were free and others were not. The lock may then
-    /// have no owner, because several clients tried concurrently and none got a majority (R8).
+    /// Returns `true` for a split vote: some nodes rejected and others accepted, but the
+    /// acceptances are too few or were vetoed (R20). The lock may then have no owner, because
+    /// several clients tried concurrently and none got a majority (R8).
     pub(crate) const fn is_split(&self, quorum: Quorum) -> bool {
         let Tally { accepted, rejected, .. } = self.round.tally;
         let is_short = accepted.len() < quorum.majority() || matches!(self.grant, Grant::Vetoed);

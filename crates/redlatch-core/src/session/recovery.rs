@@ -49,7 +49,7 @@ pub enum Execution {
     MayHaveRun,
 }
 
-/// The recovery state of one acquire, or of the release of one lease.
+/// The reminders and the overtime of one acquire, or of the release of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recovery {
     /// When the application released its lease; `None` during an acquire.

@@ -6,7 +6,7 @@ use crate::command::{CommandId, Kind, Question, Reply};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet};
 use crate::time::Instant;
 
-/// A node's response to the latest request of a [`Session`](crate::Session).
+/// A node's response to the latest acquire, extension or release of a [`Session`](crate::Session).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Response<E = ()> {
     /// The node accepted the command. For a release, there may have been nothing to delete.
@@ -21,7 +21,8 @@ pub enum Response<E = ()> {
         /// The time until the node votes again.
         remaining: Duration,
     },
-    /// The command could not be sent, or its reply was not understood.
+    /// The driver reported this error: the transport failed, or the node's reply was an error or
+    /// was not understood.
     Failed(E),
     /// The node did not reply in time.
     #[doc(alias = "TimedOut")]

@@ -142,7 +142,8 @@ impl Waiter {
         }
     }
 
-    /// Adds this client's waiting mode to a command from the lock.
+    /// Adds this client's waiting mode to a release from the lock. Also notes from the lock's
+    /// commands when the waiter joins the queues, and when it stops waiting in them.
     pub(crate) fn describe(&mut self, command: &mut Command, lock: &mut Lock, budget: &mut Budget) {
         let CommandId { token, sent, node, .. } = command.id;
         match &mut command.op {

@@ -173,7 +173,8 @@ fn a_seal_that_is_not_answered_in_time_is_unknown() {
     assert_eq!(targets(&rig.commands()), set(0..3));
 }
 
-/// R9, R15: the attempt's deadline does not cut a seal short, and vice versa.
+/// R9, R15: the acquire commands and a seal have separate deadlines, so neither cuts the other
+/// short.
 #[test]
 fn a_seal_may_outlast_the_silence_of_other_nodes() {
     let mut rig = fenced(3);

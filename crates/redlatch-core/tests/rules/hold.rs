@@ -154,7 +154,7 @@ fn an_extension_is_decided_at_its_deadline_if_some_nodes_were_never_asked() {
     assert!(rig.lock.poll_timeout() > Some(ms(200 + NODE_TIMEOUT)), "nothing more is due");
 }
 
-/// R10: whatever the replies are, the nodes are only sent extensions.
+/// R10: if the nodes fail an extension or are quarantined, they are sent no release.
 #[test]
 fn a_miss_releases_nothing_and_shortens_nothing() {
     for reply in [UNKNOWN, quarantined(50)] {

@@ -97,8 +97,8 @@ fn other_ends_of_an_attempt_leave_the_queues() {
     }
 }
 
-/// R18: notifications from a majority start the next attempt immediately; a minority starts
-/// nothing.
+/// R18: notifications from a majority start the next attempt immediately; notifications from a
+/// minority do not.
 #[test]
 fn a_majority_of_calls_begins_an_attempt() {
     for nodes in 1..=16 {

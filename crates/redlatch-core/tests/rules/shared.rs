@@ -1,4 +1,4 @@
-//! R19: the token identifies a reader.
+//! R19: a token shows whether it belongs to a reader.
 
 use redlatch_core::wire::{ACQUIRE, Compare, Dialect, Form, Keys, SHARED, Wire, WireError};
 use redlatch_core::{Config, Instant, Lock, Op, Quorum, Token, Ttl};

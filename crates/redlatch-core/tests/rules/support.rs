@@ -103,7 +103,7 @@ pub(crate) fn targets(commands: &[Command]) -> NodeSet {
 /// Nodes and their replies, in the order in which they arrive.
 pub(crate) type Replies<'a> = &'a [(usize, Reply)];
 
-/// Something that happens to a lock under test.
+/// A part of a test case, which passes calls, replies or timeouts to the lock.
 pub(crate) type Step = fn(&mut Rig);
 
 /// A lock under test. Clone it to try several continuations from the same state.

@@ -52,7 +52,8 @@ fn encoded(names: &[&[u8]], dialect: Dialect, op: &Op, form: Form) -> String {
     text(wire.encode(op, form, &mut buffer).expect("it fits").as_slice())
 }
 
-/// Servers compute a script's SHA from its source.
+/// Servers compute a script's SHA from its source, so `EVALSHA` with any other SHA would never find
+/// the script.
 #[test]
 fn each_sha1_is_that_of_its_text() {
     let sha1 = |script: Script| sha1_smol::Sha1::from(script.text).digest().to_string();
