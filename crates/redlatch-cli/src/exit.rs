@@ -17,7 +17,7 @@ const SIGNAL_BASE: u8 = 128;
 pub(crate) enum Exit {
     /// Success. `status`: the lock is held. `doctor`: no problems.
     Done,
-    /// `status`: the lock is free.
+    /// `status`, `revoke`: the lock is free.
     Free,
     /// `doctor`: there are problems.
     Problems,
@@ -35,7 +35,7 @@ pub(crate) enum Exit {
     Contended,
     /// The lock was lost.
     Lost,
-    /// The exit code of the command.
+    /// The exit code of the command, or a code that the user chose with an `--exit-if-*` flag.
     Command(u8),
     /// A signal ended the command, or interrupted redlatch's wait for the lock. Redlatch then
     /// terminates with the same signal if it can.
@@ -96,7 +96,8 @@ impl Exit {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
-    /// Whether most nodes rejected the credentials or denied an ACL permission.
+    /// Whether so many nodes rejected the credentials or denied an ACL permission that fewer than a
+    /// majority remain.
     pub(crate) is_denied: bool,
     message: String,
     /// One line for each node's reply, which only --verbose shows.

@@ -86,7 +86,7 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Receives the signals that terminate redlatch while it waits for a lock.
+    /// Listens for `STOP_SIGNALS`, which cancel the wait of `redlatch acquire` for a lock.
     pub(crate) fn while_waiting() -> Result<Self, Failure> {
         // Nothing is forwarded, so it does not matter whether a signal comes from a terminal.
         Self::listen(Terminal::Absent, STOP_SIGNALS.into_iter())

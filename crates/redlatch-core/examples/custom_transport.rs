@@ -18,7 +18,7 @@ type Connection = mpsc::UnboundedSender<Vec<u8>>;
 /// How long an idle connection is kept. Load balancers silently drop idle connections after a
 /// minute or more.
 const MAX_IDLE: Duration = Duration::from_secs(30);
-/// The longest sleep. It is short because timers stop while the machine is suspended.
+/// The loop's longest sleep. Timers stop during a suspend, so a long sleep would end late.
 const MAX_SLEEP: Duration = Duration::from_millis(100);
 /// The timeout for connecting and for writing.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);

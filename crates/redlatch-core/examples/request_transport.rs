@@ -14,7 +14,7 @@ pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 /// How long an idle connection is kept. Load balancers silently drop idle connections after a
 /// minute or more.
 const MAX_IDLE: Duration = Duration::from_secs(30);
-/// The longest sleep. It is short because timers stop while the machine is suspended.
+/// The loop's longest sleep. Timers stop during a suspend, so a long sleep would end late.
 const MAX_SLEEP: Duration = Duration::from_millis(100);
 /// Each node has its own threads and connections, so that a hung node does not block other nodes.
 const WORKERS_PER_NODE: usize = 16;

@@ -142,8 +142,8 @@ pub(crate) const fn reply(is_done: bool) -> Reply {
     }
 }
 
-/// Corrects the fence that an acquire proposes (R15). The proposal is a timestamp: if it is too far
-/// from the node's time, `now`, it is replaced with that time.
+/// Corrects the fence that an acquire proposes (R15). The proposal is a timestamp: if it is more
+/// than `PROPOSAL_TOLERANCE_US` from the node's time, `now`, it is replaced with that time.
 ///
 /// [`apply`] leaves this step to its callers, so that a model checker can try fences without
 /// clocks.

@@ -130,7 +130,9 @@ impl<'a> Command<'a> {
     /// Parses a command and its arguments.
     ///
     /// # Errors
-    /// Returns the text of the error reply if Redlatch's clients never send this command.
+    /// Returns the text of the error reply if no variant stands for this command, or its arguments
+    /// are malformed. `Node::execute` still runs a few commands that have no variant, such as
+    /// `MGET` and batches.
     pub fn parse(args: &[&'a [u8]]) -> Result<Self, &'static str> {
         let [name, rest @ ..] = args else { return Err(UNSUPPORTED) };
         match (name.to_ascii_uppercase().as_slice(), rest) {

@@ -32,7 +32,7 @@ pub enum Cause {
     Quarantined,
 }
 
-/// How the nodes treat all locks.
+/// Whether the nodes behave like Redis, grant every lock (`Bypass`), or fail every acquire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Mode {

@@ -12,7 +12,7 @@ use crate::WallMillis;
 /// The guard's state is part of the node's data, so a crash rolls both back together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Guard {
-    /// The `run_id` under which the node last voted; 0 if it never did.
+    /// The node's `run_id` when the guard last saw it; 0 if the guard has never seen the node.
     marker: u64,
     /// The node does not vote until its wall clock has passed this time.
     quarantined_until: WallMillis,
@@ -40,7 +40,8 @@ impl Guard {
     /// Declares the node new, so that it is not quarantined: a new node cannot have forgotten
     /// anything.
     ///
-    /// Has no effect if the node has voted before. Returns `true` if it had never voted.
+    /// Has no effect, and returns `false`, if the guard has seen the node before, in `check` or in
+    /// an earlier call of this method.
     pub fn declare_fresh(&mut self, run_id: u64) -> bool {
         let is_new = self.marker == 0;
         if is_new {

@@ -17,9 +17,9 @@ use crate::votes::{Vote, Votes};
 
 /// The error of every operation on a lock.
 ///
-/// `Display` names the lock, lists each node's reply, and says what to do. It never shows
-/// credentials or lock tokens. `Debug` puts the variant before that text, because Rust prints
-/// `Debug` for an error that `main` returns.
+/// Where it applies, `Display` names the lock, lists the nodes that did not accept, and says what
+/// to do. It never shows credentials or lock tokens. `Debug` prints the variant and then the same
+/// text, so that an error that `main` returns is readable too.
 ///
 /// ```
 /// # use redlatch_types::Error;
@@ -168,12 +168,12 @@ pub enum InvalidInput {
     },
     /// Two nodes have the same address or name.
     DuplicateNode {
-        /// The name.
+        /// The address or name that appears twice.
         name: Arc<str>,
     },
     /// The nodes with these names turn out to be one server.
     SameServer(Arc<str>, Arc<str>),
-    /// Options of the client contradict each other.
+    /// An option is invalid, or options contradict each other. The text says why.
     Options(&'static str),
     /// The ttl is out of range.
     Ttl(TtlError),

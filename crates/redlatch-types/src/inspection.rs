@@ -45,7 +45,8 @@ pub enum LockState {
         /// How long a majority still blocks acquires. `None` if the key never expires.
         remaining: Option<Duration>,
     },
-    /// The key marks a job of `Redlatch::once` as done. If the key is revoked, the job runs again.
+    /// The key marks a job of `Redlatch::once` as done. After `Redlatch::revoke_now`, the job can
+    /// run again.
     Done {
         /// How long a majority keeps the mark. `None` if the key never expires.
         remaining: Option<Duration>,

@@ -38,7 +38,7 @@ pub struct Options {
     purpose: Purpose,
 }
 
-/// What a lock is used for: on its own, or as a step of `once` or of a semaphore.
+/// Whether a lock is used on its own, or as a step of `once` or of a semaphore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Lock,
@@ -96,14 +96,16 @@ impl Options {
         }
     }
 
-    /// Waits for at most `wait` if another client holds the lock. Default: 10 s. Zero means one
-    /// attempt.
+    /// Waits for at most `wait` if another client holds the lock. Default: 10 s. With zero, the
+    /// call does not wait for a holder. It may still retry a few times, for example after a split
+    /// vote.
     #[must_use]
     pub const fn wait(self, wait: Duration) -> Self {
         Self { wait: Some(wait), ..self }
     }
 
-    /// Tries at most `max_attempts` times, within the wait. Default: no limit.
+    /// Limits the call to `max_attempts` attempts, within the wait. Default: no limit. The call may
+    /// make a few extra attempts, for example after a split vote.
     #[must_use]
     pub const fn max_attempts(self, max_attempts: NonZeroU32) -> Self {
         Self { max_attempts: Some(max_attempts), ..self }
@@ -174,8 +176,8 @@ impl Options {
     /// the lock and acquire it again without this option.
     ///
     /// A reader's fence is below the fence of every later writer. While the nodes keep their data,
-    /// it is at least the last writer's fence. Data with a higher fence may not be the state that
-    /// the reader has locked.
+    /// it is at least the last writer's fence. So data with a higher fence than the reader's may
+    /// come from a later writer, and may not be the state that the reader has locked.
     #[must_use]
     pub const fn shared(self) -> Self {
         Self { is_shared: true, ..self }
@@ -186,7 +188,8 @@ impl Options {
         self.is_shared
     }
 
-    /// Rejects shared options, for calls on which a shared lock would have no effect.
+    /// Rejects shared options, for calls such as a semaphore's, where a shared lock would let every
+    /// client in.
     #[doc(hidden)]
     pub fn exclusive(self) -> Result<Self, Error> {
         if self.is_shared { Err(Error::refused(NOT_SHARED)) } else { Ok(self) }
@@ -212,7 +215,8 @@ impl Options {
         if let Purpose::Search { waited } = self.purpose { waited } else { Duration::ZERO }
     }
 
-    /// Checks that these options can be the defaults of a client.
+    /// Checks that these options can be the defaults of a client: they must not set a ttl or
+    /// `shared`.
     #[doc(hidden)]
     pub fn for_defaults(self) -> Result<Self, Error> {
         if self.is_shared || !self.ttl.is_zero() {
@@ -249,7 +253,8 @@ impl Options {
         Self { ttl, ..self }
     }
 
-    /// Returns `true` if there may be a second attempt.
+    /// Returns `true` if the call may wait for a holder: the wait is not zero, and `max_attempts`
+    /// is not 1.
     #[doc(hidden)]
     pub fn can_wait(&self) -> bool {
         self.max_attempts != Some(NonZeroU32::MIN) && self.wait != Some(Duration::ZERO)
@@ -275,7 +280,8 @@ impl Options {
         self.delays.filter(|_| self.has_delays()).map(|(min, _)| min)
     }
 
-    /// Makes one attempt.
+    /// Limits the call to one attempt, not counting extra attempts such as those after a split
+    /// vote.
     #[doc(hidden)]
     pub fn once(self) -> Self {
         Self { wait: None, max_attempts: Some(NonZeroU32::MIN), ..self }

@@ -1,6 +1,6 @@
 //! Makes text safe to print.
 
-/// The maximum length in characters. Longer text is truncated.
+/// `redact` truncates its output to this many characters.
 const MAX_TEXT: usize = 1_000;
 /// A run of at least this many hexadecimal digits is hidden. A lock token has 40 digits, but its
 /// first 32 identify a waiter, and are just as secret.

@@ -105,7 +105,7 @@ pub struct Votes {
     pub(crate) is_denied: bool,
     /// Whether the call has used up the requests that it may make in a Worker.
     pub(crate) has_spent_budget: bool,
-    /// What the key holds on the nodes that rejected the acquire; see [`Session::rejected_by`].
+    /// The key's content on the nodes that rejected the acquire; see [`Session::rejected_by`].
     pub(crate) content: Content,
 }
 
@@ -209,8 +209,8 @@ impl Votes {
         format!("{count}{}{}", errors.join("; "), self.advice())
     }
 
-    /// Returns the votes that explain a failure, in parentheses after a space. The string is empty
-    /// if all nodes accepted.
+    /// Lists the votes of the nodes that did not accept, in parentheses after a space. The string
+    /// is empty if all nodes accepted.
     #[doc(hidden)]
     #[must_use]
     pub fn reasons(&self) -> String {

@@ -232,7 +232,7 @@ impl Settings {
         self.nodes.len()
     }
 
-    /// Hashes the node addresses, ignoring their order and their credentials.
+    /// Hashes the node addresses, ignoring their order, schemes, credentials and query parameters.
     pub(crate) fn hash_of_nodes(&self) -> u64 {
         let hash_node = |node: &NodeAddress| {
             let after_scheme = node.url.split_once("://").map_or(&*node.url, |(_, rest)| rest);

@@ -93,7 +93,8 @@ impl Supervisor {
         }
     }
 
-    /// Waits for `task`. Fails if a stop signal arrives first, or arrived during an earlier run.
+    /// Waits for `task`. Fails if a terminating signal arrives first, or if INT, QUIT or TERM
+    /// arrived during an earlier run of the command.
     pub(crate) async fn unless_stopped<T>(
         &mut self,
         task: impl Future<Output = T>,

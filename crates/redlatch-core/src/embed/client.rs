@@ -52,7 +52,7 @@ impl Client {
     /// As [`Endpoint::with_restart_guard`].
     ///
     /// # Errors
-    /// If the ttl of this lock is longer.
+    /// If the ttl of this lock is longer than `max_ttl`.
     pub fn with_restart_guard(mut self, max_ttl: Ttl) -> Result<Self, Error> {
         self.endpoint = self.endpoint.with_restart_guard(max_ttl);
         self.endpoint.check(&self.resource, &self.config)?;
@@ -121,7 +121,8 @@ impl Client {
         }
     }
 
-    /// Returns the next of the latest 16 events, for a driver that reports them.
+    /// Returns the oldest unread event, for a driver that reports events. Only the latest 16 are
+    /// kept.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }

@@ -172,14 +172,16 @@ impl Endpoint {
     /// Begins to acquire a lock. Drive the endpoint until the lock has an
     /// [`outcome`](Self::outcome), and [`release`](Self::release) it whatever the outcome.
     ///
-    /// In a burst, later calls begin as earlier ones get their replies, and until then only an
-    /// outage uses up their wait. Calls that wait for one resource are served in order.
+    /// In a burst, a call is queued until earlier calls get their replies. That time counts towards
+    /// its wait only during an outage, or with `ending_in_time`. Calls that queue locally for one
+    /// resource are served in order.
     ///
-    /// `random` must be new each time. `unix_time` only proposes a fence: a wrong one costs a round
-    /// trip.
+    /// `random` must be new each time. `unix_time` is used only to propose a fence, so a wrong time
+    /// just costs a round trip.
     ///
     /// # Errors
-    /// If the resource is invalid, or `config` does not fit the nodes or the restart guard.
+    /// If the resource is invalid, `config` is for another number of nodes, or its ttl is longer
+    /// than the restart guard.
     pub fn acquire(
         &mut self,
         now: Instant,

@@ -34,7 +34,8 @@ impl From<RequestId> for u64 {
     }
 }
 
-/// Identifies a connection. No id is used twice, so late bytes do no harm.
+/// Identifies a connection. No id is used twice, so bytes that arrive after a connection was closed
+/// are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId {
     pub(super) node: usize,

@@ -1,4 +1,4 @@
-//! A lease as text, in the two forms of the CLI's lease files.
+//! A lease as text, in the two forms of the CLI's lease files: one line of words, or JSON.
 
 use alloc::format;
 use alloc::string::String;
@@ -18,7 +18,7 @@ const MARK: &str = "redlatch-lease";
 #[derive(Debug)]
 pub struct LeaseText {
     pub version: u32,
-    /// Without the key prefix.
+    /// The names of the locked resources, without the key prefix.
     pub resources: Vec<String>,
     pub token: Token,
     pub fence: Option<u64>,

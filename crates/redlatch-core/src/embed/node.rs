@@ -98,7 +98,7 @@ impl Server {
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Node {
-    /// `host:port`, or a path.
+    /// `host:port`, or a path such as `/run/redis.sock`.
     pub address: String,
     pub needs_tls: bool,
     /// How to call scripts on this node: the method that last succeeded, such as `EVALSHA` or

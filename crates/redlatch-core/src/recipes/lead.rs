@@ -6,8 +6,8 @@ use super::Failure;
 
 /// How long a candidate waits in the queues of the nodes before it joins them again.
 pub const CAMPAIGN: Duration = Duration::from_secs(3_600);
-/// The pause after a term as leader, or after a campaign (one try to be elected). With some
-/// options, both end immediately, so `lead` would spin without this pause.
+/// The pause after a term as leader, or after a campaign (one try to be elected) that has found the
+/// lock held. With some options, both end immediately, so `lead` would spin without this pause.
 pub const SHORT_PAUSE: Duration = Duration::from_millis(250);
 const LONG_BACKOFF: Duration = Duration::from_secs(1);
 /// How many times a candidate may be denied access before `lead` fails. A denial can be transient:
@@ -15,7 +15,7 @@ const LONG_BACKOFF: Duration = Duration::from_secs(1);
 /// password may get a new one.
 const MAX_DENIALS: u32 = 6;
 
-/// The campaigns of a candidate until it is elected.
+/// Tracks a candidate's failed campaigns, to decide when it retries and when `lead` fails.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Candidacy {
     /// How often the candidate was denied access since it last found the lock held by another

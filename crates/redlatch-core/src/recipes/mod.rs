@@ -10,11 +10,11 @@ pub mod semaphore;
 use crate::settings::Refusal;
 use crate::wire::Diagnosis;
 
-/// The refusal to make a permit or a job's lock shared, which would let every client in.
+/// The error message for making a permit or a job's lock shared, which would let every client in.
 pub const NOT_SHARED: Refusal = "a permit, or a job that runs once, cannot be shared";
 
-/// Phrases that identify a quota error. A transport uses them to tell that error from an error
-/// about a missing path.
+/// Phrases that identify a quota error. An HTTP transport checks for them, so that it does not
+/// mistake that error for a server without the path `/pipeline`.
 pub const QUOTA_WORDS: [&str; 3] = ["limit exceeded", "quota exceeded", "rate-limited"];
 
 /// The reason why an acquire has failed, as far as it matters to a recipe.
@@ -29,7 +29,8 @@ pub enum Failure {
     Suspended,
     /// The nodes reject the client's password, or its user lacks an ACL permission.
     Denied,
-    /// The settings can never work, or the client was closed.
+    /// The settings can never work, the client was closed, or the system cannot provide something
+    /// that the client needs, such as a thread.
     Invalid,
 }
 

@@ -40,7 +40,9 @@ pub const MIN_KEEP: Duration = Duration::from_secs(4);
 /// The time that a winner sets aside to release a claim that it cannot extend. It retries a failed
 /// extension only while the claim has more than this time left.
 pub const LAST_EXTENSION: Duration = Duration::from_secs(2);
-/// The longest delay between two retries of any kind, unless the request budget is running low.
+/// The longest delay between a contest's attempts or reads, unless the request budget is running
+/// low. Drivers also wait this long before they retry the extension of a claim, and for late
+/// replies to a mark.
 pub const PAUSE: Duration = Duration::from_millis(250);
 /// The longest delay between requests while there is no winner yet. It is short, because deciding
 /// the winner takes only a few round trips.
@@ -50,8 +52,8 @@ const SPREAD_REQUESTS: u32 = 4;
 /// The rounds that a winner needs: acquire, extend and mark, plus one retry.
 const WINNER_ROUNDS: u32 = 4;
 
-/// The refusal of a wait that is not shorter than `keep`. The nodes could forget the run while a
-/// replica is still waiting for it.
+/// The error message for a wait that is not shorter than `keep`. The nodes could forget the run
+/// while a replica is still waiting for it.
 pub const WAIT_TOO_LONG: Refusal =
     "the wait must be shorter than the time for which the nodes remember the run";
 
@@ -201,7 +203,7 @@ pub struct Contest {
     /// Set if a node's "done" mark has expired during the contest. The job may then have run
     /// already, so a free key no longer proves that it has not.
     is_forgotten: bool,
-    /// What is left of the HTTP request budget, not counting the requests that are reserved for
+    /// The rest of the HTTP request budget, not counting the requests that are reserved for
     /// winning. On sockets there is no budget, so it starts at `u32::MAX`.
     spare_requests: u32,
     keys: [Key; MAX_NODES],

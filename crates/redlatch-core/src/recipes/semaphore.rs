@@ -76,7 +76,7 @@ pub struct Search {
     failure: Failure,
     /// How much of the wait had passed at the end of the latest attempt.
     failed_at_nanos: u64,
-    /// The nodes that have replied recently.
+    /// The nodes that have replied to the latest attempt or read that was sent to them.
     responsive: NodeSet,
     /// The nodes that have replied to the latest read.
     replied: NodeSet,

@@ -2,8 +2,8 @@
 //! its time on starting scripts, and on reading their arguments.
 //!
 //! A batch consists of `EVALSHA BATCH`, the number of keys, the keys of all commands, a word with
-//! one letter for each command's kind, and the variable arguments of all commands. Its keys are in
-//! different slots, so only a standalone server may get a batch.
+//! one letter for each command's kind, and the variable arguments of all commands. Its keys can be
+//! in different cluster slots, so only a standalone server may get a batch.
 //!
 //! A batch with one key and no command is a *shard check*. It returns the `run_id` of the server
 //! that has this key, if that server is standalone. If two keys return different ids, the node is
@@ -39,7 +39,7 @@ pub const MAX_CHECK_PAUSE: Duration = Duration::from_secs(60);
 /// A form of command that can be in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kind {
-    /// Its name in a batch.
+    /// The letter that stands for this kind in a batch.
     pub letter: u8,
     /// The script that runs it alone.
     pub script: &'static Script,

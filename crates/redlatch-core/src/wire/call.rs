@@ -66,13 +66,13 @@ impl ScriptCall {
     /// Begins with the script's source (`EVAL`), for transports that may not know `EVALSHA`.
     pub const TEXT: Self = Self { way: SOURCE, failed: 0 };
 
-    /// Probes whether a node has the current scripts. Without keys, the script fails before it
-    /// writes.
+    /// A command that probes whether a node has the current scripts. It passes no keys, so the
+    /// script fails before it writes anything.
     #[doc(hidden)]
     pub const PROBE: [&str; 3] = ["EVALSHA", RELEASE.sha1, "0"];
 
-    /// Returns the way to begin with after a node has replied to [`PROBE`](Self::PROBE) with this
-    /// `error`.
+    /// Takes the `error` with which a node has replied to [`PROBE`](Self::PROBE). Returns `HASH` if
+    /// the error shows that the node has the current scripts, and otherwise `self`.
     #[doc(hidden)]
     #[must_use]
     pub fn after_probe(self, error: &[u8]) -> Self {
@@ -91,8 +91,8 @@ impl ScriptCall {
         })
     }
 
-    /// Returns the next way to try after the node has replied with this `error`. The node has not
-    /// run the script.
+    /// Returns the next way to try after the node has replied with this `error`. If it returns a
+    /// way, the node has not run the script, so the command can be sent again.
     ///
     /// # Errors
     /// [`ScriptFailure`] if no other way can help.

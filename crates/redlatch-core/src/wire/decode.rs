@@ -85,11 +85,12 @@ pub enum Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyState {
     /// A fingerprint of the token, which is equal on all nodes that have the same token; `None` if
-    /// the key is free.
+    /// the key is free. For a reply to `PTTL`, which has no token, any key gives `Some(0)`.
     pub holder: Option<u64>,
     /// How long the key still lives; `None` if it is free or never expires.
     pub remaining: Option<Duration>,
-    /// The fence number.
+    /// The latest fence that the node has stored for the lock; `None` if it has none, or the fence
+    /// was not read.
     pub fence: Option<Fence>,
 }
 

@@ -173,8 +173,8 @@ impl Diagnosis {
             )
     }
 
-    /// Returns `true` if the error persists for a while, but ends without a change to the client or
-    /// its user.
+    /// Returns `true` if a quota is used up, or the scripts are not loaded. Such an error persists
+    /// for a while, but ends without a change to the client or its user.
     #[must_use]
     pub const fn is_suspension(self) -> bool {
         matches!(self, Self::Quota | Self::NoScripts)
@@ -235,15 +235,16 @@ impl Diagnosis {
     }
 }
 
-/// Returns `true` if a node's error denies access or reports an exhausted quota, so that a retry
-/// gets the same error.
+/// Returns `true` if a retry would get the same error from the node: it denies access, has used up
+/// a quota, lacks the scripts or the database, or is too old.
 #[must_use]
 pub fn is_denied(error: &[u8]) -> bool {
     Diagnosis::of(error).is_some_and(Diagnosis::is_lasting)
 }
 
-/// Returns `true` if an error is transient: caused by a restart, a failover or a slow script. The
-/// node has not run the command, and a retry may soon succeed.
+/// Returns `true` if an error is transient: the node is loading its data, is busy with a slow
+/// script, is a replica, has too few replicas, or redirects to another cluster shard. The node has
+/// not run the command, and a retry may soon succeed.
 #[must_use]
 pub fn is_passing(error: &[u8]) -> bool {
     use Diagnosis::{Busy, Cluster, Loading, NoReplicas, ReadOnly};

@@ -47,11 +47,12 @@ impl Dialect {
     }
 }
 
-/// How the plain dialect compares the token and acts, which is always one atomic step.
+/// How the plain dialect extends or deletes a key only if it holds the lock's token. The comparison
+/// and the write are always one atomic step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compare {
     /// By the scripts [`EXTEND`](super::EXTEND) and [`RELEASE`](super::RELEASE); works on every
-    /// server.
+    /// server that allows scripts.
     Script,
     /// `SET … IFEQ` and `DELEX … IFEQ`, of Redis 8.4 and Valkey 9.2 on.
     Delex,

@@ -101,7 +101,8 @@ impl<'a> Wire<'a> {
     /// # Errors
     /// [`WireError::BufferTooSmall`] if `buffer` is shorter than this command needs
     /// ([`Wire::buffer_len`] is always enough), [`WireError::PlainFence`] if the plain dialect is
-    /// asked for a fence, [`WireError::Keys`] if a name has no fence key.
+    /// asked for a fence, [`WireError::Keys`] if a name has no fence key, `WireError::Shared` if
+    /// `op` is a reader's and the lock cannot be shared.
     pub fn encode<'b>(
         &self,
         op: &Op,
@@ -362,11 +363,12 @@ impl<'a> Wire<'a> {
         })
     }
 
-    /// Encodes a query for up to 100 waiters in the lock's queue. For a lock on several resources,
-    /// it reads the first resource's queue. Returns `None` if the lock has no queue.
+    /// Encodes a query for up to 100 waiters in the lock's queue. Returns `None` if the lock has no
+    /// queue, such as a lock on several resources.
     ///
     /// The reply lists the waiters' nonces in hex: listeners first, then pollers. A poller's nonce
-    /// has the prefix `.`.
+    /// has the prefix `.`. The reply can also contain the queue's other members, which begin with
+    /// `?`, `~` or `!`.
     ///
     /// # Errors
     /// As [`Wire::encode`].

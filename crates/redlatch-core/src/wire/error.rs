@@ -16,7 +16,8 @@ pub enum WireError {
     PlainKeys,
     /// The keys are not valid for this command.
     Keys(KeysError),
-    /// The lock cannot be shared.
+    /// The lock cannot be shared: it uses the plain dialect, has several keys, or has a name that
+    /// cannot have its own queue key.
     Shared,
 }
 

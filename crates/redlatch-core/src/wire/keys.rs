@@ -162,31 +162,31 @@ fn crc16(bytes: &[u8]) -> u16 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeysError {
-    /// None, or too many.
+    /// There are no resources, or more than `Keys::MAX`.
     Count {
         /// How many were given.
         count: usize,
     },
     /// A name is empty or too long.
     Length {
-        /// Its place, from 0.
+        /// The index of the name, from 0.
         index: usize,
         /// Its length in bytes.
         len: usize,
     },
     /// A name begins with `redlatch:`, as the names of the library's own keys do.
     Reserved {
-        /// Its place, from 0.
+        /// The index of the name, from 0.
         index: usize,
     },
-    /// A name was given before.
+    /// A name appears twice.
     Duplicate {
         /// The index of the duplicate, from 0.
         index: usize,
     },
     /// A name is in another slot than the first.
     Slots {
-        /// Its place, from 0.
+        /// The index of the name, from 0.
         index: usize,
         /// Its slot.
         slot: u16,
@@ -195,7 +195,7 @@ pub enum KeysError {
     },
     /// A fence was requested, but this name cannot have a fence key in its own slot.
     FenceSlot {
-        /// Its place, from 0.
+        /// The index of the name, from 0.
         index: usize,
     },
 }

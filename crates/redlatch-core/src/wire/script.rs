@@ -54,7 +54,8 @@ pub const ACQUIRE: Script = script!("acquire.lua", "2f3eb6cb720d190eb7273fdad7f9
 pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de94df80");
 /// Extends the expiry of a key that holds a token.
 pub const EXTEND: Script = script!("extend.lua", "5ff0837103e3bcc54d13b83e8dff6fc73f4ba7e1");
-/// Deletes a key that holds a token.
+/// Deletes a key that holds a token. Also adds the client to the lock's queue or removes it, and
+/// reserves a free key for the next waiter.
 pub const RELEASE: Script = script!("release.lua", "46981448638edf8db03bc43d54940a34a0f57071");
 /// Reads who holds a key, and its remaining ttl.
 pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
@@ -99,7 +100,8 @@ pub const MARK: Script = script!("mark.lua", "9c731ed56b86abcd674466c0bfb23c59a5
 #[doc(hidden)]
 pub const BATCH: Script = script!("batch.lua", "901d7e3d87e8b614cbab0829a90a6fe1ad32633b");
 
-/// Puts a node that is known to be new out of quarantine (R16).
+/// Exempts a new node from quarantine (R16). Has no effect if the restart guard has seen the node
+/// before.
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "e3e3cbbc1552e0f7b166a0304f396de47602318b");
 
@@ -198,7 +200,8 @@ versions! {
         => released!("7a7df3d/lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957");
 }
 
-/// The scripts of exclusive locks. See also [`all_scripts`].
+/// The basic scripts of exclusive locks, without others such as `PEEK` and `BATCH`. See also
+/// [`all_scripts`].
 pub const SCRIPTS: [Script; 11] = [
     ACQUIRE,
     SEAL,

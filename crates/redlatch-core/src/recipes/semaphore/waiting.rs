@@ -9,7 +9,8 @@ use crate::settings::{MAX_POLL_DELAY, MAX_REQUESTS};
 use crate::time::nanos;
 
 const MILLI: u64 = 1_000_000;
-/// A call whose wait is at most this long sends at most [`MAX_REQUESTS`] requests.
+/// A call whose wait is at most this long normally has a budget of [`MAX_REQUESTS`] HTTP requests.
+/// A longer wait gets a larger budget.
 const SHORT_WAIT_NANOS: u64 = 30_000 * MILLI;
 /// The cap on the backoff between reads, if the application has raised the request budget. With a
 /// longer backoff, a free permit could stay unused for long.
