@@ -1,6 +1,7 @@
 //! The command budget of one lock.
 
 use crate::command::{CommandId, Kind};
+use crate::event::Cause;
 use crate::lease::Token;
 use crate::quorum::NodeSet;
 
@@ -10,6 +11,9 @@ use crate::quorum::NodeSet;
 pub(crate) struct Budget {
     pub(crate) max: u32,
     pub(crate) used: u32,
+    /// How many of the `used` commands repeat a release, because the node accepted the attempt only
+    /// after its first release was sent (R6).
+    pub(crate) late: u32,
     /// The latest token for which a release was sent; `None` before the first release. `sent_to`
     /// has the nodes that were sent a release since they last accepted this token. Another release
     /// to them would be a duplicate.
@@ -19,7 +23,7 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) const UNLIMITED: Self =
-        Self { max: u32::MAX, used: 0, released: None, sent_to: NodeSet::EMPTY };
+        Self { max: u32::MAX, used: 0, late: 0, released: None, sent_to: NodeSet::EMPTY };
 
     /// Returns `true` if the command is to be sent, and charges it to the budget. Returns `false`
     /// only for a duplicate release, during an acquire or once the budget is used up.
@@ -50,8 +54,9 @@ impl Budget {
     /// Records that a node has accepted a command. Unless that was a release, the node may have set
     /// the key after its release ran, so its next release is no duplicate (R6).
     pub(crate) fn accepted(&mut self, id: &CommandId) {
-        if id.kind != Kind::Release {
+        if id.kind != Kind::Release && self.sent_to.contains(id.node) {
             self.sent_to.remove(id.node);
+            self.late = self.late.saturating_add((self.released == Some(id.token)).into());
         }
     }
 
@@ -75,7 +80,11 @@ impl Budget {
     }
 
     /// Returns `true` if the budget covers an acquire, a seal and a release on each node.
-    pub(crate) const fn has_room_for_attempt(&self, nodes: usize) -> bool {
-        self.used.saturating_add(3 * nodes as u32) <= self.max
+    /// `cause` is why the previous attempt failed.
+    pub(crate) const fn has_room_for_attempt(&self, nodes: usize, cause: Cause) -> bool {
+        // In an outage, refused connections fail each attempt before the surviving nodes accept it.
+        // Their late releases must not use up the attempts that cover the end of the wait.
+        let exempt = if matches!(cause, Cause::NoQuorum) { self.late } else { 0 };
+        self.used.saturating_sub(exempt).saturating_add(3 * nodes as u32) <= self.max
     }
 }
