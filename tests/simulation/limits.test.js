@@ -361,6 +361,35 @@ for (const [kind, call] of Object.entries(waits)) {
         });
     }
 
+    // The survivors accept each attempt after it has failed, and so get a second release.
+    for (const [count, down] of [[3, 2], [5, 3], [5, 4]]) {
+        for (const [runtime, wait] of [["workerd", 10_000], ["node", 30_000]]) {
+            simulated(`in ${runtime}, a wait for a ${kind} covers an outage of ${down} of ${count} nodes to its end`, async () => {
+                const failing = nodesOf({ nodes: down, fault: { kind: "outage", nodes: down, from: 0, to: wait - 800 } });
+                const client = worker([...failing, ...nodesOf({ nodes: count, trip: 40 }).slice(down)]);
+                imitate(runtime);
+                await call(client, { wait }, () => {});
+                assert.ok(runtime === "node" || world.invocation.requests <= 50, `${world.invocation.requests}`);
+            });
+        }
+    }
+
+    if (kind !== "lock") {
+        simulated(`a wait for a ${kind} ends a Worker's reconnect backoff before it fails`, async () => {
+            // As a connection in its backoff, it fails until a command has a timeout below a second.
+            const inBackoff = (node, isDown = true) => ({
+                ...node,
+                keepsConnection: true,
+                send: (args, options) => ((isDown &&= options.timeout >= 1000) ? Promise.reject(new Error("refused")) : node.send(args, options)),
+            });
+            imitate("workerd");
+            world.invocation = createInvocation();
+            const nodes = nodesOf().map(({ index, fetch }) => upstash({ url: `https://n${index}.test`, token: "secret", fetch }));
+            await call(new Redlatch(nodes.map((node, index) => inBackoff(node, index > 0))), { wait: 30_000 }, () => {});
+            assert.ok(world.now >= 29_000, `${world.now}`);
+        });
+    }
+
     simulated(`only over REST in a Worker does a wait for a ${kind} name its spent budget`, async () => {
         const nodes = nodesOf({ fault: { kind: "outage", nodes: 3, from: 0, to: HOUR } });
         const failure = (options) => call(worker(nodes), { wait: 30_000, ...options }, () => {}).catch((error) => error.message);

@@ -47,6 +47,9 @@ pub const WORKER_MAX_PAUSE: Duration = Duration::from_secs(2);
 /// How long a Cloudflare Worker's handshakes with a distant server are assumed to take. A command's
 /// timeout counts as short if it is less than this.
 pub const WORKER_HANDSHAKES: Duration = Duration::from_secs(1);
+/// The timeout of a recipe's last reads in an outage. A Worker recognizes the end of a wait by a
+/// timeout below [`WORKER_HANDSHAKES`], and then cuts its reconnect backoff short.
+pub(crate) const LAST_READ_TIMEOUT: Duration = Duration::from_millis(900);
 pub const WORKER_SHORT_TIMEOUT: &str =
     "if the server is far away, raise the node timeout, which is a third of a short ttl";
 

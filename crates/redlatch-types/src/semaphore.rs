@@ -68,15 +68,15 @@ impl Permits {
 /// Returns the permit, and the total number of HTTP requests that its lock may make.
 ///
 /// `acquire(permit, options, max_requests)` acquires one permit, with at most `max_requests` HTTP
-/// requests. Dropping its future cancels the acquire. `read(node, delay)` waits for `delay`, and
-/// then gets the values of all permits from `node`.
+/// requests. Dropping its future cancels the acquire. `read(node, delay, timeout)` waits for
+/// `delay`, and then gets the values of all permits from `node`.
 #[doc(hidden)]
 pub async fn find_permit<G, A, R>(
     mut search: Search,
     options: &Options,
     elapsed: impl Fn() -> Duration,
     acquire: impl Fn(usize, Options, u32) -> A,
-    read: impl Fn(NodeId, Duration) -> R,
+    read: impl Fn(NodeId, Duration, Duration) -> R,
 ) -> Result<(G, u32), Error>
 where
     A: Future<Output = Result<G, Error>>,
@@ -114,7 +114,8 @@ where
                 }
             }
             Step::Read { after, nodes } => {
-                let reading = read_permits(&mut search, nodes, |node| read(node, after));
+                let timeout = search.read_timeout();
+                let reading = read_permits(&mut search, nodes, |node| read(node, after, timeout));
                 if let First::Queue(result) = queues.race(reading).await {
                     break result?;
                 }

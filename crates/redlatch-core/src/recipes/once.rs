@@ -22,11 +22,12 @@ use core::time::Duration;
 
 use super::{Failure, NOT_SHARED};
 use crate::config::Config;
+use crate::connecting::LAST_READ_TIMEOUT;
 use crate::inspection::{Content, Sighting};
 use crate::lease::{Token, Ttl};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::retry::LAST_ATTEMPT_NANOS;
-use crate::settings::{MAX_POLL_DELAY, MAX_REQUESTS, Refusal, WAIT};
+use crate::settings::{ASK_TIMEOUT, MAX_POLL_DELAY, MAX_REQUESTS, Refusal, WAIT};
 use crate::time::{Instant, nanos};
 
 /// The maximum ttl of a claim. It is long enough for an acquire and an extension, even if each
@@ -358,6 +359,15 @@ impl Contest {
     #[must_use]
     pub const fn spent_requests(&self) -> u32 {
         MAX_REQUESTS.saturating_sub(self.spare_requests)
+    }
+
+    /// Returns the timeout of a [`Step::Look`] that is sent `now`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_timeout(&self, now: Instant) -> Duration {
+        let is_ending = self.outage_until.nanos_since(now) <= nanos(ASK_TIMEOUT);
+        let is_outage = self.failure == Some(Failure::Outage);
+        if is_ending && is_outage { LAST_READ_TIMEOUT } else { ASK_TIMEOUT }
     }
 
     /// Decides the next step. `random` adds jitter, so that replicas do not split the vote again.

@@ -25,9 +25,10 @@ use core::time::Duration;
 use self::permits::{Permits, State};
 use self::waiting::Waiting;
 use super::Failure;
+use crate::connecting::LAST_READ_TIMEOUT;
 use crate::load::Link;
 use crate::quorum::{NodeId, NodeSet, Quorum};
-use crate::settings::{MAX_POLL_DELAY, Refusal};
+use crate::settings::{ASK_TIMEOUT, MAX_POLL_DELAY, Refusal};
 use crate::time::nanos;
 
 pub const MAX_PERMITS: usize = permits::MAX_PERMITS;
@@ -151,6 +152,13 @@ impl Search {
         self.waiting.max_requests(is_granted)
     }
 
+    /// Returns the default timeout of the current [`Step::Read`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn read_timeout(&self) -> Duration {
+        if self.ends_in_outage() { LAST_READ_TIMEOUT } else { ASK_TIMEOUT }
+    }
+
     /// Notes that a [`Step::Try`] has failed, and which nodes have voted on it.
     pub const fn handle_failure(&mut self, failure: Failure, voters: NodeSet) {
         self.failure = failure;
@@ -259,6 +267,11 @@ impl Search {
         self.waiting.note_failed_read(self.wait_nanos);
     }
 
+    /// Returns `true` if the final read is to find out whether an outage is over.
+    const fn ends_in_outage(&self) -> bool {
+        self.is_ending && matches!(self.failure, Failure::Outage)
+    }
+
     fn is_hopeless(&self, elapsed: u64) -> bool {
         match self.failure {
             // Contention is never hopeless: the call reads once more even if its wait is over.
@@ -297,7 +310,9 @@ impl Search {
             self.waiting.use_reserve();
         }
 
+        // One surviving node cannot show that an outage is over, so then read all nodes.
         let nodes = self.waiting.nodes_to_read(self.responsive, self.reads);
+        let nodes = nodes.filter(|_| !self.ends_in_outage());
         self.read(delay.min(left), nodes.unwrap_or(self.quorum.nodes()))
     }
 

@@ -116,6 +116,11 @@ impl Core {
         self.0.search.borrow().as_ref().map_or(0, |search| search.max_requests(is_granted))
     }
 
+    /// As [`Search::read_timeout`].
+    pub fn search_read_timeout(&self) -> f64 {
+        self.0.search.borrow().as_ref().map_or(0.0, |search| millis(search.read_timeout()))
+    }
+
     /// As [`Search::handle_failure`].
     pub fn search_failure(&self, failure: u32, voters: u32) {
         if let Some(search) = &mut *self.0.search.borrow_mut() {
@@ -173,6 +178,11 @@ impl Core {
         if let Some(contest) = &mut *self.0.contest.borrow_mut() {
             contest.handle_failure(self.0.now(), failure_of(failure));
         }
+    }
+
+    /// As [`Contest::read_timeout`].
+    pub fn contest_read_timeout(&self) -> f64 {
+        self.0.contest.borrow().as_ref().map_or(0.0, |it| millis(it.read_timeout(self.0.now())))
     }
 
     /// As [`Contest::handle_sighting`], but returns a [`Progress`].

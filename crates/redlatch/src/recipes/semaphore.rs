@@ -108,7 +108,7 @@ impl Semaphore {
         let lock = |it, options, _| async move {
             redlatch.start(permits.lock(it), options, Some(cleanups.add()), None)?.await
         };
-        let found = find_permit(search, &options, elapsed, lock, |it, at| self.read(it, at));
+        let found = find_permit(search, &options, elapsed, lock, |it, at, _| self.read(it, at));
         let found = redlatch.inner.closing.interrupt(found).await.flatten();
         let found = cleanups.conclude(found).await;
 

@@ -7,7 +7,6 @@
 // claim would be too short for distant nodes, so a replica takes the lock with its full ttl.
 import { sleep } from "../base/clock.js";
 import {
-    ASK_TIMEOUT,
     Failure,
     LAST_EXTENSION,
     MAX_REQUESTS,
@@ -183,7 +182,8 @@ export async function readStateUntil(
     nodes: readonly Peer[],
 ): Promise<Progress> {
     let progress = Progress.Open;
-    await inspectNodes({ ...context, nodes }, [name], ASK_TIMEOUT, (replies, index) => {
+    const timeout = contest.contest_read_timeout();
+    await inspectNodes({ ...context, nodes }, [name], timeout, (replies, index) => {
         const key = keyIn(replies[index]);
         const node = context.nodes.indexOf(nodes[index] as Peer);
         if (key) progress = contest.contest_sighting(...keyOf(key), node);

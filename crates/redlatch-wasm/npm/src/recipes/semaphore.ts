@@ -372,13 +372,14 @@ class Search {
         if (endSignal.aborted) return;
 
         const command = ["MGET", ...this.locks.map((name) => keyPrefix + name)];
+        const timeout = this.options.nodeTimeout ?? this.core.search_read_timeout();
         let isEnough = false;
         await new Promise((resolve) => {
             const reads = nodes.map(async (node, index) => {
                 const isQueried = (queried >> index) & 1;
                 if (!isQueried) return;
 
-                const keys = (await query(node, command, this.options.nodeTimeout)) as unknown[];
+                const keys = (await query(node, command, timeout)) as unknown[];
 
                 // Ignore a late reply. By now, `core` may be in its next read, or be serving
                 // another call.

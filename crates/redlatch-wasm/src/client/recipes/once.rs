@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use redlatch_core::inspection::Sighting;
 use redlatch_core::load::Lane;
 use redlatch_core::recipes::once::{self, Contest, Step};
-use redlatch_core::settings::MAX_REQUESTS;
+use redlatch_core::settings::{ASK_TIMEOUT, MAX_REQUESTS};
 use redlatch_core::{NodeId, NodeSet};
 use redlatch_types::{Error, Options, Outcome, Resources};
 
@@ -132,7 +132,8 @@ impl Redlatch {
             contest.handle_sighting(node, sighting);
             contest.is_done().is_some()
         };
-        self.read_state(&Resources::of_run(job, run), quorum.nodes(), is_enough).await?;
+        self.read_state(&Resources::of_run(job, run), quorum.nodes(), ASK_TIMEOUT, is_enough)
+            .await?;
         Ok(contest.is_done() == Some(true))
     }
 
@@ -180,8 +181,9 @@ impl Redlatch {
                 }
                 Step::Look { after, nodes } => {
                     inner.sleep(after).await;
-                    self.read_state(&name, nodes, |node, seen| contest.handle_sighting(node, seen))
-                        .await?;
+                    let timeout = contest.read_timeout(inner.now());
+                    let is_enough = |node, seen: &Sighting| contest.handle_sighting(node, seen);
+                    self.read_state(&name, nodes, timeout, is_enough).await?;
                 }
                 Step::Done => return Ok(Outcome::DoneElsewhere),
                 Step::Running => return Ok(Outcome::RunningElsewhere),
@@ -224,11 +226,13 @@ impl Redlatch {
         &self,
         name: &Resources,
         nodes: NodeSet,
+        timeout: Duration,
         mut is_enough: impl FnMut(NodeId, &Sighting) -> bool,
     ) -> Result<(), Error> {
         let target = self.inner.target(name)?;
-        let read =
-            async |node: NodeId| (node, self.inner.inspect_node(node.index(), &target).await);
+        let read = async |node: NodeId| {
+            (node, self.inner.inspect_node(timeout, node.index(), &target).await)
+        };
         let mut replies: FuturesUnordered<_> = nodes.iter().map(read).collect();
 
         while let Some((node, reply)) = replies.next().await {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch_core::inspection::{Content, Replacement, Sighting};
+use redlatch_core::settings::ASK_TIMEOUT;
 use redlatch_core::{Lease, Response, Session};
 use redlatch_types::{Error, Found, Options, Resources, Vote, Votes};
 
@@ -148,7 +149,7 @@ impl Inner {
     ) -> Result<Vec<Sighting>, NodeError> {
         let mut sightings = Vec::new();
         for name in resources.names() {
-            sightings.push(self.inspect_node(node, &self.key(name)?).await?);
+            sightings.push(self.inspect_node(ASK_TIMEOUT, node, &self.key(name)?).await?);
         }
         Ok(sightings)
     }
@@ -184,7 +185,8 @@ impl Inner {
                 // Redis user may not send scripts.
                 Err(error) if error.is_denied() => {
                     let set = [b"SET", &*key, &replacement.token.to_hex(), b"XX", b"KEEPTTL"];
-                    replacement.applies_to(&self.inspect_node(node, &self.key(name)?).await?)
+                    replacement
+                        .applies_to(&self.inspect_node(ASK_TIMEOUT, node, &self.key(name)?).await?)
                         && self.query(node, owned(&set)).await? != Value::Nil
                 }
                 reply => reply?.lend(Replacement::is_accepted),

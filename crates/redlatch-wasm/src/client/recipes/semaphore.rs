@@ -113,7 +113,8 @@ impl Semaphore {
         let wait = options.max_wait();
         let search = Search::new(inner.quorum, inner.link, permits.count, wait, seed)
             .with_extra_requests(inner.extra_requests(wait, &options));
-        let found = find_permit(search, &options, elapsed, acquire, |it, at| self.read(it, at));
+        let read = |node, after, timeout| self.read(node, after, timeout);
+        let found = find_permit(search, &options, elapsed, acquire, read);
         let (guard, max_requests) = found.await.map_err(explain)?;
 
         if inner.is_http {
@@ -188,10 +189,11 @@ impl Semaphore {
         }));
     }
 
-    async fn read(&self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
+    async fn read(&self, node: NodeId, after: Duration, timeout: Duration) -> Option<Vec<Vec<u8>>> {
         let inner = &self.redlatch.inner;
         inner.sleep(after).await;
-        let reply = inner.query(node.index(), self.permits.read_command(&inner.key_prefix)).await;
+        let command = self.permits.read_command(&inner.key_prefix);
+        let reply = inner.query_within(timeout, node.index(), command).await;
         let Ok(Value::Array(values)) = reply else { return None };
         let text = |value| if let Value::Text(text) = value { text } else { Vec::new() };
         Some(values.into_iter().map(text).collect())

@@ -149,11 +149,12 @@ impl Link {
     }
 
     pub(super) fn takes(&self, purpose: Purpose, timeout: Duration) -> bool {
-        // Cap the backoff at `LAST_BACKOFF` for the last attempt of a wait. With a long backoff,
-        // that attempt would fail without reconnecting, even if the node has recovered. A last
-        // attempt is recognized by its timeout, which the wait's deadline has shortened.
+        // Cap the backoff at `LAST_BACKOFF` for the last attempt or read of a wait, which is
+        // recognized by its shortened timeout. With a long backoff, that command would fail without
+        // reconnecting, even if the node has recovered.
         let is_unreachable = self.error.get().is_some() && self.refusal.get().is_none();
-        let is_last_chance = purpose == Purpose::Acquire && timeout < WORKER_HANDSHAKES;
+        let is_last_chance =
+            matches!(purpose, Purpose::Acquire | Purpose::Other) && timeout < WORKER_HANDSHAKES;
         let max_backoff =
             if is_unreachable && is_last_chance { LAST_BACKOFF } else { self.backoff };
         if self.failed_at.get().is_some_and(|at| steady() >= *at + self.backoff.min(max_backoff)) {

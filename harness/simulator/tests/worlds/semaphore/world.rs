@@ -147,7 +147,7 @@ impl<'a> Caller<'a> {
         };
         let options = Options::new(Duration::from_secs(3_600));
         let acquire = |permit, options, max| self.acquire(permit, options, max);
-        let read = |node, after| self.read(node, after);
+        let read = |node, after, _| self.read(node, after);
         let found = find_permit(search, &options, || self.elapsed(), acquire, read);
         let Ok((guard, max_requests)) = found.await else {
             return self.world.borrow_mut().give_up(self.call);
