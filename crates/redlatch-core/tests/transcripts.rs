@@ -54,12 +54,12 @@ fn every_transcript_is_what_the_machine_does() {
     let rewrite = std::env::var_os("REWRITE").is_some();
     let mut wrong = String::new();
     for path in transcripts() {
-        let describe_event = fs::read_to_string(&path).unwrap();
+        let expected = fs::read_to_string(&path).unwrap();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        let played = play(&describe_event).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let played = play(&expected).unwrap_or_else(|error| panic!("{name}: {error}"));
         if rewrite {
             fs::write(&path, &played).unwrap();
-        } else if let Some(difference) = first_difference(&describe_event, &played) {
+        } else if let Some(difference) = first_difference(&expected, &played) {
             writeln!(wrong, "{name}, {difference}").unwrap();
         }
     }
@@ -142,18 +142,14 @@ fn transcripts() -> Vec<PathBuf> {
     paths
 }
 
-fn first_difference(describe_event: &str, played: &str) -> Option<String> {
-    let lines = describe_event.lines().count().max(played.lines().count());
-    let (mut describe_event, mut played) = (describe_event.lines(), played.lines());
+fn first_difference(expected: &str, played: &str) -> Option<String> {
+    let lines = expected.lines().count().max(played.lines().count());
+    let (mut expected, mut played) = (expected.lines(), played.lines());
     (1..=lines).find_map(|number| {
-        let (describe_event, played) = (describe_event.next(), played.next());
+        let (expected, played) = (expected.next(), played.next());
         let line = |line: Option<&str>| line.unwrap_or("(the end)").trim_end().to_owned();
-        (describe_event != played).then(|| {
-            format!(
-                "line {number}:\n  told:   {}\n  played: {}",
-                line(describe_event),
-                line(played)
-            )
+        (expected != played).then(|| {
+            format!("line {number}:\n  told:   {}\n  played: {}", line(expected), line(played))
         })
     })
 }

@@ -62,7 +62,7 @@ fn a_number_of_nodes_that_cannot_vote_is_rejected() {
 }
 
 #[test]
-fn a_ttl_is_whole_milliseconds_up_to_a_day() {
+fn a_ttl_is_whole_milliseconds_up_to_100_years() {
     for illegal in [
         Duration::ZERO,
         Duration::from_micros(999),
