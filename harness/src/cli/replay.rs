@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
-use redlatch_harness::live::plan::check_target;
+use redlatch_harness::live::plan::{check_kind, check_target};
 use redlatch_harness::plan::{FaultKind, Plan, Profile, Target, parse_seed};
 use redlatch_harness::report::Case;
 use redlatch_harness::sim::{Counterexample, Sessions as StateMachine, replay};
@@ -146,12 +146,13 @@ fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result
     Ok(Verdict::Violation)
 }
 
-/// Returns an error if a fault targets a node or a client that does not exist. The simulator would
-/// silently ignore such a fault.
+/// Returns an error if a fault targets a node or a client that does not exist, or a target that
+/// it cannot affect. The simulator would silently ignore such a fault.
 fn check_targets(plan: &Plan) -> Result<(), Error> {
     let (nodes, clients) = (plan.shape.nodes, plan.shape.clients);
     for fault in &plan.faults {
         check_target(fault.target, nodes, clients)?;
+        check_kind(fault.kind, fault.target)?;
         if let FaultKind::Bridge { node, .. } = fault.kind {
             check_target(Target::Node(node), nodes, clients)?;
         }

@@ -155,6 +155,7 @@ impl Plan {
         for fault in &plan.faults {
             fault.kind.check(Tier::Live)?;
             check_target(fault.target, nodes, clients)?;
+            check_kind(fault.kind, fault.target)?;
         }
         Ok(plan)
     }
@@ -237,6 +238,45 @@ pub fn check_target(target: Target, nodes: u8, clients: u8) -> Result<(), PlanEr
          Change the target, or remove the fault",
         count(nodes.into(), "node"),
         count(clients.into(), "client")
+    )))
+}
+
+/// Checks that this kind of fault can affect this kind of target.
+///
+/// # Errors
+/// [`PlanError`] if it cannot, as with a flush of a client or a pause of a link.
+#[doc(hidden)]
+pub fn check_kind(kind: FaultKind, target: Target) -> Result<(), PlanError> {
+    use FaultKind as Kind;
+
+    let of_nodes = matches!(
+        kind,
+        Kind::Evict
+            | Kind::Flush
+            | Kind::Failover
+            | Kind::HalfScripts { .. }
+            | Kind::ForgetScripts
+            | Kind::ReadOnly
+            | Kind::OccupyKey
+    );
+    let of_processes = matches!(
+        kind,
+        Kind::Crash { .. }
+            | Kind::Pause
+            | Kind::Suspend
+            | Kind::Rate { .. }
+            | Kind::Jump { .. }
+            | Kind::Freeze
+    );
+
+    let needed = match (kind, target) {
+        (_, Target::Client(_) | Target::Link(..)) if of_nodes => "a node",
+        (_, Target::Link(..)) if of_processes => "a node or a client",
+        (Kind::WallSkew { .. }, Target::Node(_) | Target::Link(..)) => "a client",
+        _ => return Ok(()),
+    };
+    Err(PlanError::new(format!(
+        "the fault \"{kind}\" cannot affect {target}: change its target to {needed}"
     )))
 }
 

@@ -108,18 +108,24 @@ fn a_seed_is_replayed_with_its_timeline_and_so_is_its_folder() {
 }
 
 #[test]
-fn a_replay_does_not_pass_if_the_target_of_a_fault_does_not_exist() {
+fn a_replay_does_not_pass_if_a_fault_cannot_affect_its_target() {
     use redlatch_harness::plan::{Fault, FaultKind, Plan, Profile, Target};
 
     let folder = folder();
-    let mut plan = Plan::calm(1, Profile::Synchronous);
-    let target = Target::Node(plan.shape.nodes);
-    plan.faults.push(Fault { at_us: 0, for_us: 1_000, target, kind: FaultKind::Pause });
-    fs::write(folder.path().join("plan.json"), plan.to_json()).expect("a file");
+    let calm = Plan::calm(1, Profile::Asynchronous);
+    for (kind, target, problem) in [
+        (FaultKind::Pause, Target::Node(calm.shape.nodes), ", which does not exist"),
+        (FaultKind::Pause, Target::Link(0, 0), ": change its target to a node or a client"),
+        (FaultKind::Evict, Target::Client(0), ": change its target to a node"),
+    ] {
+        let mut plan = calm.clone();
+        plan.faults.push(Fault { at_us: 0, for_us: 1_000, target, kind });
+        fs::write(folder.path().join("plan.json"), plan.to_json()).expect("a file");
 
-    let output = run(folder.path(), &format!("replay {}", folder.path().display()));
-    assert_eq!(output.status.code(), Some(2), "{}{}", text(&output), error(&output));
-    assert!(error(&output).contains(&format!("{target}, which does not exist")));
+        let output = run(folder.path(), &format!("replay {}", folder.path().display()));
+        assert_eq!(output.status.code(), Some(2), "{}{}", text(&output), error(&output));
+        assert!(error(&output).contains(&format!("{target}{problem}")), "{}", error(&output));
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::{Evidence, Injection};
 use crate::live::node::{Ability, Node, NodeError};
 use crate::plan::FaultKind;
 
+const PTTL_OF_MISSING_KEY: i64 = -2;
 const MILLION: i64 = 1_000_000;
 const NORMAL_RATE_PPM: i32 = 0;
 const PPM_PER_PERCENT: f64 = 1e4;
@@ -51,8 +52,8 @@ impl Injection<'_> {
     /// Where possible, a clock is set ahead for the rest of the run. Where it is not, the jump is
     /// emulated by shifting the expiry of all keys on the node.
     ///
-    /// The evidence says that a node "dropped a key" if the node had the first resource's lock key
-    /// just before the jump. Whether the jump has really made that key expire is not checked.
+    /// The evidence names each node that had the first resource's lock key just before the jump,
+    /// and says whether the jump was long enough to make that key expire.
     pub(super) async fn jump_clocks(&self, by_us: i64) -> Result<Evidence, NodeError> {
         let database = self.context.database;
         let by_ms = by_us / 1_000;
@@ -66,18 +67,20 @@ impl Injection<'_> {
             // that was set back.
             let may_move = by_ms > 0 && self.may_move_clock(node);
             let jump = self.on_node(node, move |server| {
-                let had_key: bool = server.query_in(database, &["EXISTS", &key])?;
+                let left_ms: i64 = server.query_in(database, &["PTTL", &key])?;
                 let has_moved = may_move && advance_clock(server, by_ms)?;
                 if !has_moved {
                     server.jump(by_ms)?;
                 }
-                Ok((had_key, has_moved))
+                Ok((left_ms, has_moved))
             });
 
-            let (had_key, has_moved) = jump.await?;
+            let (left_ms, has_moved) = jump.await?;
             have_all_moved &= has_moved;
-            if had_key {
+            if (0..=by_ms).contains(&left_ms) {
                 evidence.push(format!("n{node} dropped a key"));
+            } else if left_ms != PTTL_OF_MISSING_KEY {
+                evidence.push(format!("n{node} had a key, which outlasted the jump"));
             }
         }
 
