@@ -33,8 +33,8 @@ const FAIRNESS_INTERVAL = 8;
 export async function admit(call: Call): Promise<Hold> {
     const ticket = new Ticket(call);
 
-    // Yield even if a slot is free, so that the application can start its other calls before this
-    // call's clock starts.
+    // Yield even if a slot is free. The application may be starting many calls at once, and the
+    // time for that should not count against the node timeout of this call's first attempt.
     let admission = await ticket.takeSlot();
     if (!ticket.tryPassLine(admission)) {
         // Give the slot back while waiting in the line. The call sends nothing meanwhile, and calls
@@ -157,8 +157,8 @@ class Ticket {
     /**
      * Lets the next call in the line proceed. If the nodes keep queues for this lock, the next call
      * joins them immediately. Otherwise it waits until this lock is released (see
-     * `Lifetime.afterHold`). Every eighth time it does not wait, so that other clients have a
-     * chance to find the lock free.
+     * `Lifetime.afterHold`). Every eighth time it does not wait. It then finds the lock held and
+     * backs off, which gives other clients a chance to take the lock after the release.
      */
     leaveLineAfterGrant({ hold: { context, lifetime }, queueNonce }: Acquisition): void {
         if (!this.#isFirst) return;

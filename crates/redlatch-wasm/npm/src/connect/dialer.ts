@@ -103,10 +103,11 @@ export class Dialer {
         const { error, at } = this.failure;
         if (!(error instanceof AuthError)) return this.#backoffLeft() > 0 ? error : undefined;
 
-        // After an authentication failure, let the command connect again. Returning the cached
-        // error would end the call, although the next authentication may succeed. The exception is
-        // a release within `MARGIN_MS` of the failure: failed calls retry their releases, and each
-        // retry must not trigger another authentication.
+        // After an authentication failure, let the command connect again. A lock call stops
+        // retrying when it gets an authentication error, so the cached error would end the call,
+        // although the next authentication may succeed. The exception is a release within
+        // `MARGIN_MS` of the failure: failed calls retry their releases, and each retry must not
+        // trigger another authentication.
         return isRelease && since(at) < MARGIN_MS ? error : undefined;
     }
 

@@ -40,7 +40,8 @@ export class Sentinels {
     #followed: SentinelReply | undefined;
     /**
      * Whether the last attempt to connect failed. If so, the next attempt ignores `#followed`,
-     * because the sentinels may have been rebuilt.
+     * because the sentinels may have been rebuilt. Their epochs then restart at 0, so their primary
+     * would not look newer than `#followed`.
      */
     #hasFailed = false;
 

@@ -32,7 +32,8 @@ export function keepAlive(waitUntil: LockOptions["waitUntil"], work: Promise<voi
     } catch (error) {
         const text = "redlatch: `waitUntil` has no effect; pass `(work) => ctx.waitUntil(work)`.";
         // Defer the warning until the module returns: the application may have replaced the
-        // function that prints it.
+        // function that prints it, and the application's code must not run in the middle of a call
+        // into the module.
         if (!hasWarned) queueMicrotask(() => warn(`${text} It threw ${error}`));
         hasWarned = true;
         return false;
@@ -107,8 +108,9 @@ export class Lifetime {
 
     /**
      * Keeps the lock's work running if the Worker's caller disconnects. A renewed lock is passed to
-     * `waitUntil` immediately. Any other lock may be left to expire on purpose, so it is passed
-     * only when `signal` aborts.
+     * `waitUntil` immediately. The application may leave any other lock to expire on purpose, and
+     * `waitUntil` would then keep the request alive until the expiry. So such a lock is passed only
+     * when `signal` aborts.
      */
     outliveCaller(isRenewed: boolean, signal: Signal | undefined): void {
         if (!this.#waitUntil || this.#sender.lock === undefined) return;

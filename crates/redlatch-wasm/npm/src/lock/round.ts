@@ -70,8 +70,8 @@ export class Round {
     /** How many nodes have replied to a release that they deleted the key. */
     hadKey = 0;
     /**
-     * Set on a round of acquires or repairs once the lock has sent a release. Its commands must not
-     * be retried after that.
+     * Set on a round of acquires or repairs once the lock has sent a release. The round's commands
+     * must not be retried after that: a retry would run after the release, and leave a key behind.
      */
     isUndone = false;
     readonly timeout: number;

@@ -1,5 +1,5 @@
 // Extracts a hint from a response that came from a gateway instead of the proxy. `nodes/gateway.rs`
-// of edge Rust does the same.
+// of the Rust crate redlatch-wasm does the same.
 
 const MAX_WORDS = 30;
 /** A word that shares this many consecutive characters with a secret may be part of that secret. */

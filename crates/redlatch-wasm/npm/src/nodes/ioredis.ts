@@ -148,7 +148,8 @@ function senderOf(client: any): Send {
         // the reply arrives, ioredis has replayed the command. Remember none if the socket is not
         // writable: ioredis 5.11 can be `ready` with a half-closed socket. It then queues the
         // command (`sendCommand` in `Redis.js`), and sends it only once, on the next connection. If
-        // we mistook that for a replay, a release could not report a lost lock.
+        // we mistook that for a replay, `afterReplay` would treat a missing key as deleted, and a
+        // release could not report a lost lock.
         const stream = client.status === "ready" && client.stream.writable && client.stream;
         reconnect.noteSent(command);
 

@@ -70,7 +70,8 @@ export async function afterReplay(
     isRelease: boolean | undefined,
     reply: Reply,
 ): Promise<Reply> {
-    // Fail a replayed batch. Its commands are then resent individually.
+    // Fail a replayed batch, because the corrections below apply only to the reply of a single
+    // command. The batcher then resends the batch's commands individually.
     if (key === BATCH) throw new NodeError("the connection was replaced");
     if (isRelease) return afterRelease(Promise.resolve(reply));
 

@@ -206,9 +206,9 @@ function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly stri
 
         // If a database is "temporarily rate-limited", Upstash may refuse a whole pipeline with the
         // status 200 and a single error. Throw that error, or the call would not show the reason,
-        // and would go on waiting. The status is unconfirmed: edge.test.js only imitates it, in "a
-        // database that is rate-limited ends the wait". For the phrase, see the core's
-        // `wire/diagnosis.rs`.
+        // and would go on waiting. That Upstash uses the status 200 here is unconfirmed:
+        // edge.test.js only imitates it, in "a database that is rate-limited ends the wait". For
+        // the source of the words "temporarily rate-limited", see the core's `wire/diagnosis.rs`.
         const refusal = errorOf(responses);
         if (refusal !== undefined) throw replyError(refusal, secrets);
         if (!Array.isArray(responses) || responses.length !== commands.length) {

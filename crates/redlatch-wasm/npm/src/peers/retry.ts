@@ -1,7 +1,7 @@
 // Retries a command once on a new connection if its first connection broke, because that connection
 // may have been dead before the command was sent. The lock's own retries need a timer, which never
 // fires in a function that is frozen after its response: see "Frozen functions" in
-// lock/lifetime.ts. `Peer` of edge Rust does the same.
+// lock/lifetime.ts. The Rust crate redlatch-wasm does the same in its `Peer`.
 import { isDisconnection, sendError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { afterReplay } from "../nodes/shared.js";

@@ -105,8 +105,9 @@ export class ScriptCalls {
                 const follows = isFirstMiss && !this.#claimSource(sha1, retriesBefore);
                 const again = this.run(args, options, isWanted, follows ? BY_HASH : next);
                 // If the first try of a release may have run, a missing key is not a loss. The
-                // server may have run the release, and then restarted with its data but without its
-                // scripts.
+                // first try can have run despite `NOSCRIPT`: the server runs the release, and
+                // restarts with its data but without its scripts. The connection then replays the
+                // release, and only that replay gets `NOSCRIPT`.
                 return mayHaveRun && options.isRelease ? afterRelease(again) : again;
             },
         );
@@ -172,8 +173,9 @@ export class ScriptCalls {
 
     #recheck(): void {
         this.#recheckAt = performance.now() + SCRIPT_RECHECK;
-        // Check whether the node has the current release script, by calling it without keys. If the
-        // script exists, it fails before it writes anything, so the error shows which case applies.
+        // Check whether the node has the current release script, by calling it without keys. The
+        // call always fails: with `NOSCRIPT` if the script is missing, and otherwise with the
+        // script's own error, before it writes anything.
         query(this.#node, ["EVALSHA", RELEASE, "0"]).catch((error) => {
             const message = encode(nodeError(error).message);
             this.#remembered = this.#core.script_after_probe(this.#remembered, message);

@@ -167,7 +167,8 @@ export function warnOfOtherList(context: Context, count: number, common: number)
         `${nodes.map(({ name }) => name).join(", ")}, so both could hold it. Give all clients of a lock ` +
         "the same nodes under the same addresses";
     // Defer the warning until the module returns: the application may have replaced the function
-    // that prints it.
+    // that prints it, and the application's code must not run in the middle of a call into the
+    // module.
     queueMicrotask(() => warn(text));
 }
 

@@ -82,7 +82,10 @@ export class Window {
      * `#isAbandoned` is set. Some may have left the queue since.
      */
     #fresh: Waiter[] = [];
-    /** Whether a caller has cancelled its acquire since the queue was last empty. */
+    /**
+     * Whether a caller has cancelled its acquire since the queue was last empty. If so, new calls
+     * may overtake the queue, because the oldest calls are probably about to be cancelled too.
+     */
     #isAbandoned = false;
     #timer: Timer | undefined;
     /**

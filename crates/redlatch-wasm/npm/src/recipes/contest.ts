@@ -109,8 +109,9 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
             singleAttempt: "repeatAfterSplitVote",
             kind: isClaim ? "claim" : undefined,
             // Limit the wait for a slot. If the attempt began after `keep`, the nodes would have
-            // forgotten the run, and this replica would repeat it. Half of `keep - wait` is
-            // reserved for replicas that start late.
+            // forgotten the run, and this replica would repeat it. This replica may itself have
+            // started late. So of the time beyond `wait`, which is `keep - wait`, use only half,
+            // and leave the other half for that lateness.
             beginBy: since + (keep + options.wait) / 2,
             maxOutage: since + maxWait - context.clock.performance(),
         });

@@ -3,7 +3,8 @@
 //
 // The winner of a run replaces its token by a *mark*, in rounds, until a majority has stored the
 // mark. A node that does not have the token rejects the mark. That node is then *filled*: it gets
-// the mark by `SET NX`, so that the mark survives the failure of one node in a bare majority.
+// the mark by `SET NX`. The winner often has its token on only a bare majority, and without the
+// fills, the failure of one of those nodes would leave the mark on a minority.
 import { ignore } from "../base/abort.js";
 import {
     ASK_TIMEOUT,
@@ -130,8 +131,8 @@ class Mark {
         const hasReply = (this.#stored | this.#rejected) !== 0;
         if (!hasReply && elapsed > this.#timeout + LATE_TIMER) {
             this.#rounds = 0;
-            // Leave at least 1 ms of validity. With none, the next round would end at its first
-            // reply, and so could not detect a loss.
+            // Leave at least 1 ms of validity. With none, `#outcome` would return `Unconfirmed` at
+            // the next round's first reply, before enough nodes have replied to show a loss.
             this.#validity = Math.max(this.#validity - elapsed, 1);
             this.#begunAt += elapsed;
         }

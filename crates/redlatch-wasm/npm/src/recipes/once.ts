@@ -53,8 +53,9 @@ export async function runOnce<T>(
     ...rest: [work: Work<T>] | [options: JobOptions | undefined, work: Work<T>]
 ): Promise<Outcome<T>> {
     const [given, work] = workOf<T>("once", rest);
-    // Refuse a client from another copy of the package. With such a client, the granted lock would
-    // be mistaken for a failure, be renewed for ever, and block the job.
+    // Refuse a client from another copy of the package. Its locks belong to that copy's `Lock`
+    // class, so `instanceof Lock` in `compete` would mistake a granted lock for a failure. The lock
+    // would then be renewed for ever, and block the job.
     if (!(redlatch instanceof Client)) {
         throw new InvalidRequestError("the client is of another copy of redlatch; keep only one");
     }

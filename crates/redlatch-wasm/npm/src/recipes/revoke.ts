@@ -102,7 +102,8 @@ export async function revoke(
         const defaults = redlatch.withDefaults({});
         const hold = redlatch.adoptHold(context, names, ttl, defaults, lease, { isInternal: true });
 
-        // Ignore a loss: only a minority of the nodes may have had the lock.
+        // Ignore a loss. If the revoked lock was on only a minority of the nodes, most nodes lack
+        // our token, and the release reports that as a loss.
         await hold.release().catch((error) => hold.loss ?? Promise.reject(error));
     }
     return true;
