@@ -542,7 +542,8 @@ const fn encode(what: &What) -> Encoded {
         }
         What::Dropped { message, answer } => tag(14).payload(pack(message as u64, answer as u64)),
 
-        // A node's data. A key's `until` is left out, because only a recording history computes it.
+        // A node's data. A key's `until` is left out, because it is computed only if the history is
+        // recording, and the hash must be the same either way.
         What::Key { resource, owner: Some(owner), .. } => {
             tag(15).token(owner).payload(resource as u64)
         }

@@ -78,13 +78,13 @@ invariants! {
     ///
     /// Two readers may have the same fence. Without the assumption `OrderedFences`, this holds only
     /// for grants that are far apart in time. I3 to I5 exempt readers once a node has gone back to
-    /// older data.
+    /// older data, because they may learn an outdated fence from it.
     FenceOrder "fence-order" needs []
     "A client that asks for a lock after another one got it must get a larger fence."
 
     /// I5: each holder has the largest fence granted so far. So readers that overlap have the same
-    /// fence, unless a reader had to seal its fence without some node, or has lost its key on a
-    /// node.
+    /// fence, unless a reader had to seal its fence without a reply from some node, or has lost its
+    /// key on a node.
     HoldOrder "hold-order" needs [Retain Rate OrderedFences]
     "The holder of a lock must have the largest fence granted so far."
 
@@ -145,8 +145,9 @@ pub enum Assumption {
     /// Clocks drift no more than the lock allows for, and never jump in a direction that endangers
     /// a lease.
     Rate,
-    /// Each node keeps its fence number until its clock has passed that number. A node that loses
-    /// the number does not vote until the clocks of all nodes have passed it.
+    /// Each node keeps its fence number, which is based on a timestamp, until its clock has passed
+    /// that number. A node that loses the number does not vote until the clocks of all nodes have
+    /// passed it.
     OrderedFences,
     /// Nodes keep fence numbers for longer than any lease.
     DurableFences,

@@ -7,8 +7,9 @@
 //!
 //! Every choice that the plan leaves open is a hash of the seed and the event's identity. For
 //! example, whether and when the second acquire of client 1 reaches node 2 is drawn independently
-//! of the rest of the plan. So a plan can be shrunk by deleting irrelevant parts, and a replay
-//! survives unrelated changes.
+//! of the rest of the plan. Deleting one part of a plan therefore leaves the other choices
+//! unchanged. So a plan can be shrunk by deleting irrelevant parts, and a replay survives unrelated
+//! changes.
 
 mod assume;
 mod draw;
@@ -49,7 +50,7 @@ pub enum Profile {
     #[default]
     Synchronous,
     /// Nodes lose keys and have no restart guard. The fences of grants that are far apart in time
-    /// are still in order.
+    /// are still in order, because fences are derived from the clocks.
     Lossy,
     /// Clocks jump, stop and race, and nodes also lose data. The invariants about fences (except
     /// I5) and the resource hold if nodes keep their fence numbers.
@@ -202,8 +203,9 @@ impl Plan {
     }
 
     /// Returns the time of the first *rollback*, a fault that takes a node back to older data. From
-    /// then on, readers' fences may be out of order. Returns `None` if there is no rollback, or if
-    /// the restart guard is long enough to make it harmless.
+    /// then on, a reader may learn an outdated fence from that node, so readers' fences may be out
+    /// of order. Returns `None` if there is no rollback, or if the restart guard is long enough to
+    /// make it harmless.
     pub(crate) fn first_unguarded_rollback_us(&self) -> Option<u64> {
         if assume::is_guard_long_enough(self, assume::READER_CLOCK_ORDER_GAP_MS) {
             return None;
@@ -222,8 +224,9 @@ impl Plan {
     /// Returns `true` if each fence must exceed all earlier fences, however close in time the
     /// grants are.
     ///
-    /// This is not the opposite of `forgets_fences`: a long restart guard keeps fences in order
-    /// even if nodes lose their fence numbers.
+    /// This is not the opposite of `forgets_fences`. Fences are derived from the clocks, so they
+    /// stay in order even if a node loses its fence number, provided that the restart guard keeps
+    /// the node from voting until the clocks have passed that number.
     pub(crate) fn keeps_fences(&self) -> bool {
         !self.forgets_fences() || assume::is_guard_long_enough(self, CLOCK_ORDER_GAP_MS)
     }

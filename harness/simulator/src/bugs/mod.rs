@@ -7,7 +7,7 @@
 //! The letter of an id names the area: M for the protocol, L for liveness, Q for queues, S for
 //! sessions, W for readers and writers, and P for repair and probation. The X bugs ensure that no
 //! check can be removed unnoticed. With them, every invariant has a bug that only this invariant
-//! finds in the bug's `Place` ([`Seen::Once`]).
+//! finds in the bug's `Place` ([`Seen::Once`]), so that bug would be missed without the check.
 //!
 //! No planted bug lets an acquire take a key that is reserved for another client. Such an acquire
 //! violates no invariant, because a reservation is not a lock; it only makes waiting unfair.

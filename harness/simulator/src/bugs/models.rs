@@ -1,8 +1,9 @@
 //! The small worlds in which the model checker looks for planted bugs.
 //!
-//! The checker tries every interleaving within some [`Bounds`], so each model allows only what its
-//! bugs need. The checker's state-space reductions assume a correct lock and correct nodes. If a
-//! bug makes a reduction unsound, the bug's model disables that reduction.
+//! The model checker tries every interleaving within some [`Bounds`]. To keep that search small,
+//! each model allows only what its bugs need. The model checker's state-space reductions assume a
+//! correct lock and correct nodes. If a bug makes a reduction unsound, the bug's model disables
+//! that reduction.
 
 use crate::check::Invariant;
 use crate::model::{Bounds, Fences, Reductions};
@@ -23,7 +24,7 @@ type InitialFences = [u64; 5];
 
 /// The lock has never been granted.
 pub(super) const FENCES_AT_ZERO: InitialFences = [0; 5];
-/// The first grants get the fences 2 and 3.
+/// The first grants get the fences 2 and 3, which `LockBug::SwappedFences` swaps.
 pub(super) const FENCES_AT_ONE: InitialFences = [1; 5];
 /// A failed attempt has raised the fence number of the first node only.
 pub(super) const ONE_NODE_AHEAD: InitialFences = [1, 0, 0, 0, 0];
@@ -86,8 +87,8 @@ pub(super) fn one_client(invariant: Invariant) -> Bounds {
         invariants: vec![invariant],
         fences: None,
         reductions: Reductions::NONE,
-        // Start from `fencing` because it is untimed, unlike `exclusion`. Fences are not needed,
-        // and are disabled above.
+        // Start from `Bounds::fencing` because it is untimed, unlike `Bounds::exclusion`. Fences
+        // are not needed, and are disabled above.
         ..Bounds::fencing(2, 1)
     }
 }

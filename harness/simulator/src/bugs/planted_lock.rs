@@ -490,7 +490,8 @@ impl PlantedLock {
         }
 
         // Deliver the real reply again, so that it comes last. If the lock has moved on to a new
-        // token, it releases the old token only on the node whose acceptance came last.
+        // token, it releases the old token only on the node whose acceptance came last. That should
+        // be the node that really accepted.
         self.deliver(now, id, reply);
     }
 
@@ -525,7 +526,8 @@ impl PlantedLock {
     /// Returns the fence that the lock sees when a node accepts an acquire with `answered`.
     ///
     /// A *latecomer* replies after the seal has begun. If the lock is sealing 7 and the latecomer
-    /// returns 9, the lock sees 6. So it sends that node the seal of 7, instead of starting over.
+    /// returns 9, the lock sees 6. The node then seems to be behind, so the lock sends it the seal
+    /// of 7, instead of starting over with 9.
     fn cap_fence_of_latecomer(&self, answered: Fence) -> Fence {
         if let Some(being_sealed) = self.latest_attempt.fence_to_grant
             && let Some(just_below) = Fence::new(being_sealed.get() - 1)

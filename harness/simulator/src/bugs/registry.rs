@@ -63,7 +63,8 @@ impl Place {
 /// A row in a table of bugs.
 ///
 /// It differs from [`PlantedBug`] only in `system`, which can also be a session, a reader-writer
-/// lock or a repair. Changing the type of the public field would be a breaking change.
+/// lock or a repair. It is a separate type, because changing the type of the public field
+/// `PlantedBug::system` would be a breaking change.
 #[derive(Clone, Copy)]
 pub(super) struct Entry {
     pub(super) id: &'static str,
@@ -83,7 +84,8 @@ pub(super) enum FaultySystem {
     Shared(SharedBug),
     /// A session: the layer around a lock that cleans up the lock's keys and explains its errors.
     Session(SessionBug),
-    /// A bug in the repair of a renewed lock, and the model that supplies its nodes and opponents.
+    /// A bug in the repair of a renewed lock, and the model that supplies the nodes and the
+    /// holder's opponent, if any: a rival, or an operator who revokes the lock.
     Repair(RepairModel, RepairBug),
 }
 

@@ -61,7 +61,7 @@ impl Checker {
         self.check_backing(nodes, client, now, Reason::GrantOrExtension)
     }
 
-    /// Records a new end of the client's lease. Returns when the caller must call
+    /// Records a new end of the client's lease. Returns the time at which the caller must call
     /// `recheck_backing`; `None` if there is no need.
     pub(crate) fn update_lease_end(
         &mut self,

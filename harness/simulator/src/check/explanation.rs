@@ -29,8 +29,8 @@ impl Sighting {
 impl Checker {
     /// Checks that the votes `reported` for `event` match the votes that the lock counted.
     ///
-    /// Call this before `observe_event`, because it needs to know whether the client was already
-    /// between attempts.
+    /// Call this before `observe_event`. This check needs to know whether the client was already
+    /// between attempts, and `observe_event` begins that pause when it sees `Event::Retrying`.
     pub(crate) fn check_explanation(
         &mut self,
         client: usize,
@@ -166,8 +166,9 @@ fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majori
 /// Returns `true` if the `reported` votes match the `counted` votes, except on the `ignored` nodes.
 fn votes_agree(reported: &Tally, counted: &Tally, ignored: NodeSet) -> bool {
     let agree = |left: NodeSet, right: NodeSet| left.minus(ignored) == right.minus(ignored);
-    // Allow `reported` to have fewer unknown nodes than `counted`: an attempt can end before a node
-    // has timed out.
+    // Allow `reported` to have fewer unknown nodes than `counted`. An attempt can end before a node
+    // has timed out. The lock may then count that node as unknown, while the client still reports
+    // it as pending.
     let wrongly_unknown = reported.unknown.minus(ignored).minus(counted.unknown);
 
     agree(reported.accepted, counted.accepted)

@@ -86,6 +86,7 @@ impl Checker {
                 fences.largest_before(END_OF_TIME)
             }
             // Consider only grants that are `CLOCK_ORDER_GAP_MS` in the past on every node's clock.
+            // The clocks alone cannot keep the new fence above that of a more recent grant.
             FenceGuarantee::ClocksOnly => {
                 let slowest_clock_ms = wall_clocks(nodes, now).min().unwrap_or(0);
                 let long_ago_ms = slowest_clock_ms.saturating_sub(CLOCK_ORDER_GAP_MS);
@@ -102,7 +103,8 @@ impl Checker {
     }
 
     /// Handles a node's clock being set back. Under `ClocksOnly`, only the clocks keep fences in
-    /// order, so this clears each client's `floor`, the earlier fence that its acquire must exceed.
+    /// order, so that node may now return a smaller fence than before. This method therefore clears
+    /// each client's `floor`, the earlier fence that its acquire must exceed.
     pub(crate) fn node_clock_goes_back(&mut self) {
         if self.fence_guarantee == FenceGuarantee::ClocksOnly {
             for view in &mut self.clients {
@@ -159,7 +161,8 @@ impl Checker {
         let fences = &self.fences[view.resource];
         let below_floor = fences.judge_order(grant, view.floor);
         // Compare with all grants, even those within the last `CLOCK_ORDER_GAP_MS`. Under
-        // `ClocksOnly`, such recent grants may be out of order, but I5 is never reported there.
+        // `ClocksOnly`, such recent grants may be out of order. That causes no false violation,
+        // because such a plan breaks an assumption of I5, so `report` ignores I5.
         let overtaken = fences.judge_holder(grant, END_OF_TIME);
 
         if overtaken.is_some() {

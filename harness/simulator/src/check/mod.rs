@@ -10,6 +10,10 @@
 //!
 //! Times are in nanoseconds. `now` is true time, and `client_time` is the same moment on the
 //! client's clock. A client's other times are on its clock too, unless their module says otherwise.
+//!
+//! A client *has to connect* (`must_connect`) if it opens connections, as the real Rust client
+//! does. Its requests may wait for a connection, and the checker sees them only when they are sent.
+//! Several rules are therefore more lenient for such a client.
 
 mod attempt;
 mod belief;

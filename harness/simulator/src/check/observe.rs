@@ -133,8 +133,8 @@ impl Checker {
     /// Records what the lock learns from a reply: that its key was released, or that access is
     /// denied.
     ///
-    /// Also records the replying node, because the events that this reply triggers may not include
-    /// its vote yet.
+    /// Also records the replying node, for `check_explanation`. If the reply has missed its
+    /// deadline, the lock counts that node as unknown, although the client reports the node's vote.
     fn note_delivered_reply(&mut self, client: usize, answer: &Answer) {
         let view = &mut self.clients[client];
         view.cleanup.note_reply(answer);
@@ -191,7 +191,8 @@ impl Checker {
         // A repaired node is on *probation*: it promises nothing until a later extension succeeds.
         // Don't track this for a client that has to connect. Such a client can send the extensions
         // of one renewal at different times, so the checker cannot tell when a probation ends. Its
-        // recorded promises are therefore only an upper bound.
+        // recorded promises may therefore include those of nodes on probation, and are only an
+        // upper bound.
         if view.attempt.token == Some(*token) && !view.limits.must_connect {
             view.attempt.promises.begin_probation(node);
         }

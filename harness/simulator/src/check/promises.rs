@@ -4,9 +4,10 @@
 //! promises of a majority stand, the client must not report a loss (invariant I12). Once rejections
 //! have taken that majority away, the client must report the loss (I13).
 //!
-//! A node that is sent a repair is *on probation*, and promises nothing (R22). The probation ends
-//! in two steps. First, the node replies that it has the token. Then it accepts an extension that
-//! began after this reply, and that extension succeeds.
+//! A *repair* restores the holder's key on a node that lacks it. A node that is sent a repair is
+//! *on probation*, and promises nothing (R22). The probation ends in two steps. First, the node
+//! replies that it has the token. Then it accepts an extension that began after this reply, and
+//! that extension succeeds.
 
 use redlatch_core::{Loss, Token};
 

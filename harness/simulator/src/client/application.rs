@@ -49,7 +49,7 @@ enum State {
     Acquiring {
         call: Call<Result<Guard, Error>>,
         /// Whether `observe` has already reported that the acquire failed. The call keeps running
-        /// after that, to look up the holder.
+        /// after that, to look up which client holds the lock.
         is_failure_reported: bool,
     },
     Holding {

@@ -123,7 +123,7 @@ pub(super) fn decode(args: &[&[u8]], node: usize, scripts: ScriptCache) -> Decod
     }
 
     // Run any other command on a fresh, empty node to get its RESP bytes. Each server needs its own
-    // nonzero run id.
+    // nonzero run id, or the client would conclude that one server is listed twice.
     let run_id = node as u64 + 1;
     let any_time = 0;
     let answer = Node::new(run_id).execute(any_time, args, &mut no_listener);

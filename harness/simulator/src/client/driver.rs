@@ -4,7 +4,8 @@
 //! into a call of the application or into bytes on a socket. Then it runs the client's tasks until
 //! they all wait, and passes the commands that they have written to the simulator.
 //!
-//! Simulated time stands still meanwhile. Tokio shows that all tasks wait by *parking* its thread.
+//! Simulated time stands still meanwhile. Tokio *parks* its thread when all tasks are waiting, and
+//! `IdleDetector` watches for that.
 
 use std::fmt;
 use std::future::poll_fn;

@@ -80,7 +80,8 @@ impl System for Native {
     }
 
     /// Enables queues, because the client always waits in the nodes' queues. Disables random
-    /// duplication, so that only `Duplicate` faults repeat commands, as a proxy could.
+    /// duplication, because a connection does not duplicate messages. Only `Duplicate` faults still
+    /// repeat commands, as a proxy could.
     fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
         let mut plan = plan.clone();
         plan.shape.queues = true;

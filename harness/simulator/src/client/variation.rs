@@ -1,8 +1,8 @@
 //! Varies how the simulated application uses the real client, so that runs reach more of its code.
 //!
-//! A system under test may not draw random numbers. So each choice reads a few bits of the
-//! acquire's nonce. Which bits a choice reads is arbitrary, but changing them would change the
-//! history of every seed.
+//! A system under test may not draw random numbers, because runs must be deterministic. So each
+//! choice reads a few bits of the acquire's nonce. Which bits a choice reads is arbitrary, but
+//! changing them would change the history of every seed.
 //!
 //! The client forms batches only under load, and the simulated application uses one lock at a time.
 //! So the load comes from releases of *bystanders*: locks that have nothing to do with the test.

@@ -149,8 +149,8 @@ fn draw_shape(dice: &mut Dice, profile: Profile, sizes: Sizes) -> Shape {
     let drift_ppm = dice.pick(&[10_000, 10_000, 0, 2_000, 50_000]);
 
     let restart_guard_ms = draw_restart_guard_ms(dice, profile, ttl_ms);
-    // Nearly always use fences outside the synchronous profile, where there is little to check
-    // without them.
+    // Nearly always use fences in the lossy and asynchronous profiles. Mutual exclusion is not
+    // checked there, so little would be left to check without fences.
     let fenced = dice.chance(if profile == Profile::Synchronous { 700 } else { 950 });
 
     let delay_min_ms = dice.pick(&[1, 2, 10]);
@@ -442,7 +442,7 @@ fn draw_rate_ppm(dice: &mut Dice, plan: &Plan) -> i32 {
 /// Draws a clock jump by days ahead, or by a few ttls in either direction.
 fn draw_arbitrary_jump(dice: &mut Dice, plan: &Plan, targets: Targets) -> (Target, FaultKind) {
     if dice.chance(300) {
-        // To a node, this looks like days without any request.
+        // To a node, this looks like days without any request, so its fence numbers expire.
         let days: i64 = dice.pick(&[1, 3, 400]);
         let target = dice.pick(&[targets.node, Target::All]);
         return (target, FaultKind::Jump { by_us: days * DAY_US as i64 });

@@ -185,7 +185,8 @@ pub enum FaultKind {
     /// The node runs the next command that names a lock's key, and then the connection is reset.
     #[serde(alias = "reset_after")]
     ResetReply,
-    /// Another program holds the key of the first resource until client 0 has been granted it.
+    /// Another program holds the first resource's key on this node, until client 0 has been granted
+    /// the lock by other nodes.
     #[serde(alias = "occupied")]
     OccupyKey,
 }

@@ -98,8 +98,9 @@ impl SessionClient {
             config: *config,
             bug,
             max_commands: u32::MAX,
-            // Use an unchecked list. A checked list writes its own mark into each nonce, which
-            // would overwrite the bytes that identify the client to the simulator.
+            // Use an unchecked list, which is not compared with other clients' lists. A checked
+            // list writes its own mark into each nonce, which would overwrite the bytes that
+            // identify the client to the simulator.
             node_list: NodeList::unchecked(config.quorum()),
             wait_mode: WaitMode::AssignedPosition,
             now: Instant::ZERO,

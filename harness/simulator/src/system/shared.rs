@@ -159,10 +159,10 @@ impl SharedCell {
 
     /// Empties the list of readers after their key has been deleted.
     ///
-    /// This sends a seal (a request to raise the fence) as one of the readers. Whenever a reader's
-    /// command finds no key, the script empties the list, and it rejects the seal without other
-    /// effects. Simply replacing `readers` would also erase the readers' latest fence, which Redis
-    /// keeps.
+    /// Simply replacing `readers` would also erase the readers' latest fence, which Redis keeps. So
+    /// let the script empty the list, as it does whenever a reader's command finds no key. The
+    /// command is a seal (a request to raise the fence), because the script rejects that without
+    /// other effects.
     fn clear_readers(&mut self) {
         let Some(reader) = self.readers.iter(START_OF_TIME).next() else { return };
         let Some(any_fence) = Fence::new(1) else { return };
