@@ -48,7 +48,8 @@ pub(crate) struct Redlock {
 struct Node {
     client: Client,
     connection: Option<Connection>,
-    /// Replaces `connection` for `Bug::StaleReply`, because redis-rs skips late replies.
+    /// Replaces `connection` for `Bug::StaleReply`. That bug has to read the late reply to a
+    /// command that has timed out, and a redis-rs connection would skip that reply.
     socket: Option<(TcpStream, Parser)>,
     was_connected: bool,
     /// Whether the current command has no timeout.
@@ -177,8 +178,8 @@ impl Redlock {
                 return Err(if is_outage { Failure::Unavailable } else { Failure::Contended });
             }
             // Add jitter, so that clients do not split the vote repeatedly. Deliberately use a
-            // timed wait of the standard library, which would hang if the harness ran the client
-            // under a faked clock.
+            // timed wait of the standard library. Such a wait can hang under a faked clock, so it
+            // lets a test check that the harness's clock faults do not hang a client.
             let most = if self.traits.is(Style::SlowRetries) { SLOW_RETRY_MS } else { RETRY_MS };
             thread::park_timeout(Duration::from_millis(1 + now_ns() / 1_000 % most));
         }

@@ -43,8 +43,9 @@ fn the_client_keeps_its_promises() {
     }
 }
 
-/// A regression seed. One node has not replied by the time of the release, so its connection may be
-/// idle. The release needs that node for a majority, so the client may have to send it again.
+/// A regression seed. One node has not replied by the time of the release, so the client may treat
+/// its connection as idle, and replace it (R21). The release needs that node for a majority, so the
+/// client may have to send the release again.
 #[test]
 fn a_release_may_wait_for_an_idle_connection_to_be_replaced() {
     let plan = Plan::draw(0x126d_6f6a_bc82, Profile::Synchronous);

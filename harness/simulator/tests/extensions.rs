@@ -61,7 +61,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
                 let given = if bug == Some(Bug::IgnoresDuration) { config.ttl() } else { ttl };
                 if lock.extend_for(now, given).is_ok() {
                     // Subtract a node timeout, because the call may join an extension that began
-                    // that much earlier.
+                    // that much earlier, and the validity counts from that beginning.
                     let least = config.drift().validity(ttl).saturating_sub(config.node_timeout());
                     wanted = wanted.max(now.saturating_add(least).as_nanos());
                 }

@@ -8,7 +8,8 @@ use redlatch_harness::live::rehearsal::Rehearsal;
 const TTL: Duration = Duration::from_millis(300);
 const PATIENCE: Duration = Duration::from_secs(20);
 
-// One test, because a process has one clock.
+// This is a single test, because `clock_faults` changes the clock for the whole process, so
+// concurrent tests would interfere.
 #[tokio::test]
 async fn a_slow_clock_makes_two_believe_with_fences_in_order_and_one_that_jumps_ends_a_lease() {
     let cluster = Rehearsal::start(5).expect("five servers");

@@ -151,8 +151,8 @@ fn a_scenario_that_needs_a_fence_is_only_named_in_the_closing_lines() {
     let args: Vec<_> = flags.split(' ').skip(1).chain(rest).collect();
     let text = text(&harness(folder.path(), &args));
 
-    // Accept a run without a late write. It needs another client to write during the pause, and a
-    // busy machine can delay that client.
+    // Accept a run without a late write. A write is only late if another client has written during
+    // the pause, and a busy machine can delay that client.
     let is_named = text.lines().any(|it| it.starts_with("expected ") && it.contains("paused"));
     assert!(is_named || !text.contains("late write"), "{text}");
     assert!(text.contains("\n2 runs: ") && !text.contains("late write accepted"), "{text}");

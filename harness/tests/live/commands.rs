@@ -46,7 +46,8 @@ fn a_scorecard_of_an_older_version_keeps_its_rows() {
     ] {
         let path = folder.path().join(name);
         let output = run(&path, &format!("scorecard --from {file} --one-server {file}"));
-        // Two holders lower the score, also with fences.
+        // A scenario with two holders does not count as passed, even if the late write was rejected
+        // for its fence.
         assert!(text(&output).contains("passed 1 of 2"), "{}{}", text(&output), error(&output));
 
         let page = fs::read_to_string(path).expect("the table");

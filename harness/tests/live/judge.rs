@@ -193,7 +193,9 @@ fn two_at_once_are_too_many() {
 #[test]
 fn a_line_may_have_been_waiting_in_a_pipe() {
     let second_at = |at| {
-        // The first lock is not released in time. It expires, up to 20 ms before the reported time.
+        // The first lock expires before it is released. Its lease seems to end at 480 ms. But the
+        // client's report may have taken 20 ms (`PIPE`) to reach the harness, so the lease may have
+        // ended at 460 ms.
         let first = with(granted(0, 100, 480, 900), |hold| hold.lost = Some(ms(500)));
         found(&record_of(vec![first, granted(1, at, 880, 800)]))
     };

@@ -59,7 +59,8 @@ fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     }
 }
 
-/// Half of the seeds have clients that poll, unless the plan has a long clock jump.
+/// Runs 12 seeds, because the seed decides whether simulated clients listen or poll. Half of the
+/// seeds have clients that poll, unless the plan has a long clock jump.
 #[test]
 fn a_jump_of_the_clocks_meets_its_holder_however_clients_wait() {
     for plan in plans_to_search("clock-jump").take(12) {
@@ -98,7 +99,8 @@ fn a_long_ttl_leaves_a_slow_link_within_a_fixed_timeout_of_half_a_second() {
     let scale = Scale::new(Pace::Quick, Some(Duration::from_secs(8)));
     for fault in plans("slow-link").flat_map(|plan| scale.plan(&plan).faults) {
         let FaultKind::Slow { by_us } = fault.kind else { panic!("{fault}") };
-        // The round trip must still exceed the drift margin, which would otherwise hide the delay.
+        // The round trip must still exceed the drift margin, about 80 ms at this ttl. Otherwise
+        // that margin would protect a client that does not subtract the delay from its validity.
         assert!((80_000..500_000).contains(&(2 * by_us)), "{fault}");
     }
 }

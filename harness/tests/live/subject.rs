@@ -73,7 +73,8 @@ fn the_command_replays_the_folder_of_a_failure() {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_slow_first_connection_is_no_grant_of_an_expired_lock() {
-    // The adapter counts the validity from the start of its call, so no validity remains.
+    // The first acquire sleeps for longer than the ttl, as if it were connecting slowly. It then
+    // reports a validity of 0, like a client that counts the validity from the start of its call.
     let subject = subject(&[
         ("    while True:", "    time.sleep(0 if count else ttl_ms / 900)\n    while True:"),
         (": valid_ms}", ": valid_ms if count > 1 else 0}"),
@@ -129,8 +130,8 @@ fn calm_fails_a_renewal_that_outlives_a_failed_release() {
 
 #[test]
 fn all_scenarios_that_apply_are_run_and_one_that_proves_nothing_does_not_pass() {
-    // The adapter replies only on its first start. It recognizes that start by a `ttl_max_ms` of
-    // 1000, which no scenario uses.
+    // The adapter replies only when `Subject::new` starts it, so no scenario can prove anything. It
+    // recognizes that start by a `ttl_max_ms` of 1000, which no scenario uses.
     let hello = r#"{"id":1,"ok":true,"name":"quitter","caps":[],"one_server":true}"#;
     let script = format!("read it; case $it in *ttl_max_ms?:1000,*) echo '{hello}'; read it; esac");
     let servers = Processes::new().without_clocks();

@@ -160,7 +160,8 @@ fn power(node: &dyn Node) {
         let before = Instant::now();
         set(node, "new", "600000");
         node.kill().expect("it can be killed");
-        // If the write and the kill took a second, this attempt proves nothing.
+        // If the write and the kill took a second, the key may have been synced in between, so this
+        // attempt proves nothing.
         let is_quick = before.elapsed() < Duration::from_secs(1);
         node.start(Keep::Synced).expect("it starts");
         assert!(has(node, "old"));
@@ -412,7 +413,8 @@ async fn faults(nodes: &[Arc<dyn Node>], network: &Network) {
         });
         free.cut(Some(direction));
         assert!(tokio::time::timeout(SILENCE, &mut incr).await.is_err(), "{direction:?}");
-        // The handshake blocks on its replies, so use a raw client to see whether requests pass.
+        // Use a raw socket to see whether requests pass. `ask` sends its `INCR` only after the
+        // replies to its handshake, and a cut in either direction holds those back.
         let mut raw = TcpStream::connect(free.addr()).expect("a connection");
         let login = if nodes[0].url().contains('@') { "AUTH s3cret\r\n" } else { "" };
         raw.write_all(format!("{login}INCR count\r\n").as_bytes()).expect("some bytes");

@@ -33,7 +33,8 @@ pub(crate) fn adapter(name: &str) -> AdapterCommand {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("adapters").join(name);
     let mut adapter = AdapterCommand::load(&folder).expect("an adapter of the tree");
     adapter.install().expect("an adapter that can be installed");
-    // In a test, the current executable is not the harness, so substitute the harness's path.
+    // Some adapters run the harness, and `load` assumes that the current executable is the harness.
+    // Here it is the test binary, so substitute the harness's path.
     let this = std::env::current_exe().expect("the path of this program");
     let words = adapter.argv.iter_mut().filter(|word| **word == this.to_string_lossy());
     words.for_each(|word| *word = env!("CARGO_BIN_EXE_redlatch-harness").to_owned());
@@ -43,7 +44,8 @@ pub(crate) fn adapter(name: &str) -> AdapterCommand {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_client_that_believes_in_its_lock_for_a_day_is_convicted_and_the_run_ends() {
-    // Here, many locks are held until they have expired.
+    // In `slow-link`, many locks are held until they have expired. The run must not wait for the
+    // end of the validity that this client reports.
     let run = run_toy("slow-link", 1, &["endless-validity"]);
     assert!(!run.judgement.findings.is_empty());
 }
@@ -259,7 +261,7 @@ fn a_failure_names_the_fault_and_quotes_the_client() {
 #[ignore = "needs the adapters of `just setup`"]
 fn a_failure_names_the_mistake_if_it_is_a_usual_one() {
     let cases = [
-        // Only this scenario releases an expired lock while another client is sure to hold it.
+        // Only `calm` releases an expired lock while another client is sure to hold it.
         ("calm", &["delete-any"][..], "which compares no token, hit the key of"),
         ("slow-link", &["validity-from-reply", "no-drift-margin"], "relies on the whole ttl"),
         ("partition-majority", &["extend-expired"], "when its validity had ended"),

@@ -305,7 +305,7 @@ impl Bounds {
         [
             (Situation::Granted, true),
             // Contention needs a writer. In models with readers, only the first client writes, so
-            // require that it acquires at least once.
+            // expect contention only if that client may call `acquire`.
             (Situation::Contended, has_rivals && self.acquires[0] > 0),
             (Situation::Retried, self.tries[..self.clients].iter().any(|&tries| tries > 1)),
             // Rivals leave different fence numbers on the nodes. An acquire then needs a *seal*, a

@@ -11,9 +11,9 @@
 //! - An array of 16 bytes is a nonce. It is recorded with its client renamed.
 //! - An array of 16 wider numbers is a *table* of nodes. Each node's list gets that node's entry.
 //!
-//! This cannot be a method in the core instead, because `ModelClient` promises that a wrapper with
-//! additional fields only needs to implement `Hash`. The tests of this module fail if the dissector
-//! misreads a field.
+//! A method on the core's `Lock` could not replace this module. A `ModelClient` may wrap the lock
+//! and add fields, and `Hash` is the only way in which it has to expose them. The tests of this
+//! module fail if the dissector misreads a field.
 
 use std::hash::{Hash, Hasher};
 
@@ -26,8 +26,8 @@ const TABLE_LEN: usize = redlatch_core::MAX_NODES;
 /// table, so only the size of the entries distinguishes the two.
 const NONCE_BYTES: usize = TABLE_LEN;
 const WORD_BYTES: usize = size_of::<u64>();
-/// The initial reading of a client's clock. It is so large that any number of this size is an
-/// instant or `u64::MAX`.
+/// The initial reading of a client's clock. It is so large that instants can be recognized by their
+/// size: the only other number that gets this large is `u64::MAX`.
 pub(crate) const CLIENT_EPOCH: u64 = 1 << 60;
 /// The initial reading of a node's wall clock. Any number of this size is an instant, because
 /// fences stay small in a model.

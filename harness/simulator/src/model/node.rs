@@ -12,8 +12,8 @@ use crate::system::{CoreRequest, ModelNode};
 /// The queue position of every waiter that listens for notifications. All of them have the same
 /// position, so the model can choose which waiter to notify first.
 pub(crate) const LISTENER_POSITION: QueuePosition = QueuePosition::since_millis(1);
-/// The queue position of a poller. It expires on the node's next tick, which may come before or
-/// after any command.
+/// The queue position of a poller. Its queue entry has a lifetime of 0 ms, so it expires on the
+/// node's next tick. That tick may come before or after any command.
 pub(crate) const POLLER_POSITION: QueuePosition = LISTENER_POSITION.of(Waiting::Polls(0));
 
 /// A `max_age` so large that a node's instants are never merged for being old.
@@ -115,8 +115,8 @@ impl<Node: ModelNode> NodeState<Node> {
     pub(crate) fn apply(&self, op: &Op, subscriber: Subscriber) -> Option<(Self, Reply)> {
         let mut next = *self;
         if self.is_quarantined() && matches!(op, Op::Acquire { .. }) {
-            // A quarantined node notifies no waiter. The value of `remaining` is arbitrary, because
-            // the model retries at any time.
+            // A quarantined node notifies no waiter. The value of `remaining` is arbitrary: a lock
+            // uses it to time its retry, but the model lets a retry begin at any time.
             let reply = Reply::Quarantined { remaining: Duration::from_millis(TICK_MS) };
             return if subscriber == Subscriber::Absent { Some((next, reply)) } else { None };
         }
@@ -128,8 +128,8 @@ impl<Node: ModelNode> NodeState<Node> {
             if is_subscribed { Notified::Delivered } else { Notified::Skipped }
         };
         let reply = match next.cell.apply(self.clock, &request(op), &mut notify) {
-            // Discard the key's remaining ttl. It does not matter, because the model retries at any
-            // time.
+            // Discard the key's remaining ttl. A lock uses it to time its retry, but the model lets
+            // a retry begin at any time.
             Reply::Rejected { fence, .. } => Reply::Rejected { remaining: None, fence },
             reply @ (Reply::Accepted { .. } | Reply::Unknown | Reply::Quarantined { .. }) => reply,
         };

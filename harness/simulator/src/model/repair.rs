@@ -1,5 +1,8 @@
 //! The model of a lock that is renewed and repaired (R22 in `docs/protocol.md`).
 //!
+//! A *repair* sets the holder's key again on a node that lacks it. That node is then on
+//! *probation*: its vote does not count until it has accepted a later extension.
+//!
 //! In the general model, any message can be in flight forever. A renewal sends a command to each
 //! node on each tick, so that model has too many states before the first probation ends. This model
 //! runs the same [`Lock`] on the same nodes, but is narrower in other ways:

@@ -160,8 +160,9 @@ impl<S: System> World<'_, S> {
         let checked_fence = self.fence_to_check(&access);
         let register = &mut self.registers[resource];
 
-        // Use `is_current` for a shared holder. `read` would also raise the resource's fence, which
-        // would lock other readers out.
+        // Use `is_current` for a shared holder. `read` would also raise the resource's fence.
+        // Readers that overlap can have different fences, so the resource would then reject those
+        // with a lower one.
         let accepted = if token.is_shared() {
             register.is_current(checked_fence)
         } else {

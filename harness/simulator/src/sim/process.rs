@@ -177,7 +177,8 @@ impl<S: System> World<'_, S> {
         if self.clients[client].timer.lock_timeout.true_time <= now {
             self.pass_to_lock(client, Input::Timeout);
         }
-        // Even if the worker went first, another step may have become due by now.
+        // Step the worker even if it went first: its next step may have become due since, for
+        // example because the timeout has made its lock idle.
         self.step_worker_if_due(client);
         self.set_timer(client);
     }

@@ -197,8 +197,8 @@ impl<S: System> World<'_, S> {
         let deadline = if is_stale { hold.previous_deadline } else { current_deadline };
         let has_lease_ended = process.clock.read(now) >= deadline.unwrap_or(NEVER);
 
-        // Schedule the next step first, because the lock's events below may replace that step with
-        // a rest.
+        // Schedule the next step before the calls below. If they end the lease, the worker begins
+        // to rest, and a later `keep_holding` would overwrite that.
         hold.steps_done += 1;
         hold.previous_deadline = current_deadline;
         process.worker.keep_holding(hold, now);
@@ -290,7 +290,8 @@ impl<S: System> World<'_, S> {
 
     /// Tells the lock that its lease has ended by the worker's clock.
     fn report_lease_end(&mut self, client: usize) {
-        // Some locks then end the lease permanently. For other locks, this is an ordinary timeout.
+        // `lose` returns `true` if the lock ends the lease permanently, even if it has just been
+        // extended. Other locks treat the call as an ordinary timeout.
         let has_ended_lease = self.call_lock(client, |lock, now, out| lock.lose(now, out));
         let handled = if has_ended_lease { Handled::LeaseExpired } else { Handled::Input };
         self.handle_lock_output(client, &handled);

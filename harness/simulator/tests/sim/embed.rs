@@ -26,8 +26,8 @@ fn the_client_of_embedders_keeps_the_invariants_of_each_profile() {
     }
 }
 
-/// With this seed, clocks are up to 80 days apart, and one client starves. The protocol allows
-/// that, so the run must pass.
+/// With this seed, clocks are up to 80 days apart. Queue positions are timestamps, so one client is
+/// always last, and starves. The protocol allows that, so the run must pass.
 #[test]
 fn clocks_that_are_days_apart_only_have_to_let_some_client_in() {
     let campaign = Campaign { first: 2_392_665_373_000_044, ..campaign(Profile::Synchronous, 1) };

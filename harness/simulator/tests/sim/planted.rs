@@ -66,7 +66,7 @@ fn the_invariants_catch_planted_bugs_and_show_a_simple_plan() {
     assert!(complex <= 2, "{complex} plans are not simple");
 }
 
-/// This bug shows at the first release of any run, so shrinking succeeds whatever the seed.
+/// `HeldInRelease` shows at the first release of any run, so shrinking succeeds whatever the seed.
 #[test]
 fn shrinking_removes_the_faults_and_clients_that_a_bug_does_not_need() {
     let system = Planted::lock(LockBug::HeldInRelease);

@@ -55,8 +55,8 @@ fn a_stale_repair_can_hide_a_rival_and_a_slow_revoker_can_miss_the_token() {
     }
 }
 
-/// With this seed, a node on probation accepts an extension. That acceptance must not count, so the
-/// lease ends anyway.
+/// With this seed, a node accepts an extension while it is on probation after a repair. That
+/// acceptance must not count, so the lease ends anyway.
 #[test]
 fn a_node_on_probation_promises_nothing() {
     for profile in Profile::ALL {

@@ -30,7 +30,8 @@ fn the_limits_of_the_protocol_are_no_violations() {
 }
 
 /// With this seed, two clients use up their three attempts within 10 ms, while the pollers ahead of
-/// them take 45 ms.
+/// them take 45 ms. So the two clients time out before their turn as long as the others keep
+/// acquiring.
 #[test]
 fn a_client_that_gives_up_before_its_turn_gets_the_lock_when_the_others_stop() {
     passes(&Plan::draw(0x4_2a1d_3789_365b, Profile::Lossy));

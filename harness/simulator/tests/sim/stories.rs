@@ -180,8 +180,9 @@ fn a_yes_that_comes_when_nobody_waits_any_more_is_given_back() {
 
 #[test]
 fn an_acquire_is_given_up_when_most_nodes_deny_access_and_not_before() {
-    // The test needs no assertion of its own, because the invariants I11 and I13 check this
-    // behaviour. The planted bugs S5 and S6 prove that those invariants would catch a violation.
+    // The test needs no assertion of its own, because the simulator checks this behaviour. I11
+    // (`Termination`) fails if an acquire continues although most nodes deny access, and I13
+    // (`Api`) fails if it stops earlier. The planted bugs S6 and S5 prove that.
     for target in [Target::Node(0), Target::All] {
         let deny = |plan: &mut Plan| again_and_again(plan, 60, |_| target, FaultKind::Refuse);
         shows(Synchronous, &[Failed], deny);
@@ -209,8 +210,8 @@ fn nodes_have_to_be_added_one_at_a_time() {
     shows(Asynchronous, &[TwoHolders], rollout(3));
 }
 
-/// Each run ends with a split vote, after which each node reserves its key for a different poller,
-/// for 500 ms.
+/// At the end of each run, the simulator provokes a split vote (`Stage::Lockstep`). Each node then
+/// reserves its key for a different poller, for 500 ms.
 #[test]
 fn pollers_break_a_tie_if_they_wait_as_long_as_a_reservation_lasts() {
     shows(Synchronous, &[], |plan| {

@@ -61,7 +61,8 @@ struct Load {
     /// Overrides `hold` for the first grant.
     first_hold: Option<u64>,
     fault: Option<Fault>,
-    /// How long a call may wait if the load is uncontended, in seconds.
+    /// How long a call may wait, in seconds. If there are fewer `names` than `calls`, this is
+    /// ignored, and a call may wait for 60 s.
     wait: u64,
     /// Overrides the retry policy of all calls.
     retry: Option<Retry>,
@@ -236,7 +237,8 @@ fn a_transport_that_is_too_slow_for_the_usual_window_does_not_collapse() {
     assert!(World::run(Load { send_time: 300 * MS, ..load }).failed.len() > 900);
 }
 
-/// Replies to requests arrive after 0.5 to 1.5 round trips.
+/// Replies to requests arrive after 0.5 to 1.5 round trips. The endpoint shrinks its admission
+/// window when commands queue in the transport, and must not mistake this jitter for queueing.
 #[test]
 fn answers_that_scatter_do_not_keep_the_window_small() {
     for fault in [None, Some(Fault::Hang)] {
@@ -273,7 +275,7 @@ fn an_outage_fails_only_the_calls_whose_wait_it_outlasts() {
     }
 }
 
-/// The first call's lock is renewed throughout.
+/// The first call holds its lock for 30 s, so that lock has to be renewed throughout the test.
 #[test]
 fn a_busy_endpoint_comes_back_with_its_node() {
     let load = Load { nodes: 1, wait: 10, ttl_ms: 15_000, send_time: MS / 7, ..STEADY };
@@ -329,7 +331,8 @@ fn each_form_of_retry_keeps_its_bounds_under_load_and_in_an_outage() {
             let slowest = Duration::from_nanos(run.slowest_outcome);
             assert!(slowest <= limit + Duration::from_millis(5), "{load:?}: {slowest:?}");
 
-            // A single node cannot split the vote, so there are no free attempts.
+            // An attempt that splits the vote does not count towards `max_attempts`. But a single
+            // node cannot split the vote, so the limit is exact here.
             assert!(run.retries.values().all(|it| *it < retry.max_attempts()), "{load:?}");
             let may_fail = fault.is_some() || load.names < load.calls || is_final && load.gap == 0;
             assert_eq!((!run.failed.is_empty(), run.unbacked), (may_fail, 0), "{load:?}");

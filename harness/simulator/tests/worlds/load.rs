@@ -150,8 +150,8 @@ impl World {
         self.kernel.set_timer(0, self.endpoint.poll_timeout());
     }
 
-    /// Runs the command immediately. The link keeps commands in order, and no other client can
-    /// observe the difference.
+    /// Runs the command now, instead of when it reaches its node at `transit.runs_at`. The result
+    /// is the same, because the link keeps commands in order and there is no other client.
     fn send(&mut self, id: ConnectionId, args: &[&[u8]]) {
         let transit = self.network.send(self.now(), id.node(), Some(self.opened_at[&id]), args);
         let wall = EPOCH_MS + transit.runs_at.as_millis() as u64;

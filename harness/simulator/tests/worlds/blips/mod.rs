@@ -1,4 +1,5 @@
-//! Tests R21: one call that does not wait, with a transient failure at its acquire or its release.
+//! Tests R21, the handling of transient failures (*blips*). Each run has one call that does not
+//! wait for the lock, and a blip hits either its acquire or its release.
 
 mod world;
 

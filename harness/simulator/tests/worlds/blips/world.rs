@@ -85,8 +85,8 @@ impl Scenario {
         matches!(self.blip, Blip::Handshake | Blip::Dead)
     }
 
-    /// Returns `true` if a new connection is ready early enough for a late acquire and two
-    /// releases.
+    /// Returns `true` if the blip ends with a new connection, and leaves three round trips before
+    /// the extended deadline (`node_timeout + OVERTIME`): for the delayed acquire and two releases.
     pub(crate) const fn connects_in_time(&self) -> bool {
         self.is_cold() && self.length + 3 * self.round_trip < self.node_timeout + OVERTIME
     }

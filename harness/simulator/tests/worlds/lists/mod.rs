@@ -1,7 +1,9 @@
 //! Tests clients with different lists of nodes (R20), in virtual time: the shipped `Session` and
 //! `NodeList` on model nodes.
 //!
-//! R20 must catch wrong lists, without penalizing applications whose lists are correct.
+//! Two lists are *wrong* if they allow disjoint majorities, and therefore two holders. Under R20,
+//! an attempt fails despite its majority (a *veto*) if a node reports a holder whose list may be
+//! wrong. R20 must catch wrong lists, without penalizing applications whose lists are correct.
 //!
 //! Not modelled: fences, readers, extensions, clock drift, the restart guard and connection setup.
 
@@ -130,8 +132,9 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     assert!(wrong.vetoes > 0 && wrong.warnings > 0, "{wrong:?}");
 }
 
-/// Tolerates a few grants. A new client detects the duplicate from the server's two votes. If the
-/// second vote is late or lost, the client can get a majority of distinct servers first.
+/// Tolerates a few grants. A server that is listed twice gets each acquire twice, and its second
+/// reply reveals the duplicate. If that reply is late or lost, a new client can get a majority of
+/// distinct servers first.
 #[test]
 fn a_server_that_is_listed_twice_is_nearly_always_noticed() {
     let faulty = Scenario { groups: const { &[near("AAB")] }, ..ONE_LIST };

@@ -361,8 +361,9 @@ impl World<'_> {
                 let is_veto =
                     matches!(cause, Cause::Contended { .. }) && tally.accepted.len() >= majority;
                 self.figures.vetoes += u64::from(is_veto);
-                // Plant `VetoNotRepeated` by ending the call here. Using `with_free_attempts(0)`
-                // instead would also disable the retries after split votes.
+                // Plant `VetoNotRepeated` by ending the call here. A vetoed attempt is normally
+                // repeated as a free attempt, which does not count towards the limit on attempts.
+                // But `with_free_attempts(0)` would also disable the retries after split votes.
                 let gives_up = is_veto && self.bug == Some(Bug::VetoNotRepeated);
                 if gives_up || matches!(event, Event::Failed { .. }) {
                     self.finish(number);

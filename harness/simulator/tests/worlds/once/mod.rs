@@ -1,6 +1,10 @@
 //! Tests a job that runs once, in virtual time. Two invariants hold in every run: no replica skips
 //! the job unless another replica has won it, and the job is finished at most once.
 //!
+//! A replica first takes the lock with a short ttl, as a *claim*. The replica that gets it, the
+//! *winner*, extends the claim and runs the job. It then replaces its token with a "done" *mark*,
+//! which lasts for `keep`.
+//!
 //! Not modelled: fences, the restart guard, and nodes that lose their data.
 
 mod world;
@@ -201,8 +205,8 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
     }
 }
 
-/// If three nodes fail each extension immediately, the retries use up a Worker's request budget,
-/// and too few requests are left for a new claim.
+/// If three nodes fail each extension immediately, the retries use up the replica's request budget,
+/// as in a Cloudflare Worker. Too few requests are then left for a new claim.
 #[test]
 fn a_replica_whose_extensions_have_used_up_its_requests_fails() {
     let scenario = Scenario { replicas: 1, fault: Some(Fault::OutageAtClaim), ..RACE };

@@ -96,7 +96,8 @@ pub(crate) enum Bug {
     FailsWithClaim,
     TrustsOwnKeys,
     /// A winner's keys expire exactly after `keep`. They should live longer than that, by the
-    /// length of a claim.
+    /// length of a claim. Otherwise they look like a claim in their last seconds, so other replicas
+    /// wait for them to expire and run the job again.
     NoSurplus,
     /// In an outage, a call without a wait fails immediately (`NoPatience`), or only after 10 s
     /// (`LongPatience`).

@@ -151,8 +151,8 @@ fn a_dead_poller_blocks_writers_for_a_second_and_readers_for_six() {
             measure("  canary", Scenario { bug: Some(Bug::PlacesNeverLapse), ..far(&groups) });
         assert!(canary.failed > 0);
 
-        // The poller dies at 150 ms, so its queue position has expired by 6.2 s. A reader that
-        // arrives then must get the lock with its only attempt.
+        // The poller dies at 150 ms. Its queue entry lasts for at most 6 s, so it has expired by
+        // 6.2 s. A reader that arrives then must get the lock with its only attempt.
         let reading = Group { is_reader: true, ..holder(9_000) };
         let once = Group { start_ms: 6_200, wait_ms: 0, ..readers(1, kind) };
         assert!(measure("  a reader after 6 s", far(&[reading, dead, once])).failed == 0);
@@ -200,7 +200,8 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
     assert!(measure_rates("  canary", canary).beyond_forty_requests > rarely);
 }
 
-/// R6: the release that leaves a queue can overtake the release that joins the queue.
+/// R6: a waiter joins a queue with one release command, and leaves it with another. No queue entry
+/// may remain, even if the second command overtakes the first.
 #[test]
 fn a_waiter_that_gives_up_while_it_joins_leaves_no_place_behind() {
     for waiter in ALL_KINDS.into_iter().flat_map(|kind| [writers(1, kind), readers(1, kind)]) {
