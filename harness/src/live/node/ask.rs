@@ -32,7 +32,8 @@ pub fn ask<T: FromRedisValue>(
     Ok(redis::from_redis_value(reply)?)
 }
 
-/// Runs `future` on another thread, because the calling thread may be inside a runtime.
+/// Runs `future` on another thread, because the calling thread may already be inside a runtime,
+/// where tokio's `block_on` panics.
 fn block_on<T: Send>(future: impl Future<Output = RedisResult<T>> + Send) -> RedisResult<T> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -70,7 +70,7 @@ pub(super) fn last_lines(output: &[u8]) -> String {
     let quoted = lines[lines.len().saturating_sub(MAX_QUOTED_LINES)..].join("\n");
 
     // Redis quotes the first line of its configuration that it does not understand. If that is
-    // `appenddirname`, the server is too old.
+    // `appenddirname`, which Redis 7.0 introduced, the server is too old.
     if quoted.contains(">>> 'appenddirname") {
         return format!("{quoted}\n{TOO_OLD}");
     }

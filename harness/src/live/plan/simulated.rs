@@ -1,7 +1,8 @@
 //! Translates a plan for the simulator, whose faults have fixed times.
 //!
-//! The simulator has no cues, but it is deterministic. So a trial run finds out when client 0
-//! acquires and gets its lock, and the faults are then scheduled for those times.
+//! On real servers, a fault can wait for a *cue*: the acquire or the grant of client 0. The
+//! simulator has no cues, but it is deterministic. So a trial run finds out when client 0 acquires
+//! and gets its lock, and the faults are then scheduled for those times.
 //!
 //! ```text
 //! 0               cues                                                 horizon_ms
@@ -67,7 +68,8 @@ impl Plan {
         plan.faults = self.faults_at(cues);
         plan.shape.horizon_ms = whole_millis(cues.granted_us + length_us);
         // `sync_ms` is the interval between writes to disk. This value schedules a write just
-        // before client 0's acquire, so that a crash can lose its key.
+        // before client 0's acquire. The key that the acquire sets then misses that write, so a
+        // crash can lose it.
         plan.shape.sync_ms = whole_millis(cues.acquire_us);
         with_strictest_profile(plan)
     }

@@ -18,7 +18,8 @@ const MAX_ITEMS: usize = 1_000;
 /// Returns `true` if a frame is a push rather than a reply.
 ///
 /// In RESP3, a push has the type `>`, and its first element gives its kind, such as `message`. The
-/// server's reply to `SUBSCRIBE` has the type `>` too, but this function returns `false` for it.
+/// server's reply to `SUBSCRIBE` has the type `>` too, but it belongs to a command, so this
+/// function returns `false` for it.
 pub(super) fn is_push(mut frame: &[u8]) -> bool {
     let Ok(Some(Item { kind: b'>', .. })) = item(&mut frame) else { return false };
     let Ok(Some(push_name)) = item(&mut frame) else { return true };

@@ -106,7 +106,7 @@ pub fn rehearse(
     plan: &Plan,
     task: &Task<'_>,
 ) -> Result<Rehearsed, RunError> {
-    // The nodes come first. A plan with a failover has one more server, the replica.
+    // `servers` begins with the nodes. If the plan has a failover, the replica follows them.
     let servers = nodes::start(backend, plan)?;
     let nodes = servers[..plan.shape.nodes.into()].to_vec();
     let cluster = Rehearsal::with_proxies(nodes, backend.pace())?;

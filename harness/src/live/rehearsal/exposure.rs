@@ -8,9 +8,10 @@
 //! - It disturbs commands for a while, as `node-hung` does. The work has to request a lock in that
 //!   time, which is checked afterwards.
 //!
-//! Some scenarios keep the lock off a few nodes, with the fault `OccupyKey`. That fault has to
-//! precede the acquire, and the user's code does not wait for it. So it is not injected here, and
-//! the held lock is deleted from those nodes instead.
+//! Some scenarios leave the holder a bare majority, so that it needs the first node. To do that,
+//! the fault `OccupyKey` sets the lock's key on the nodes outside that majority. That has to happen
+//! before the acquire, but the user's code does not wait for it. So `OccupyKey` is not injected
+//! here, and the held lock is deleted from those nodes instead.
 
 use std::thread;
 use std::time::{Duration, Instant};

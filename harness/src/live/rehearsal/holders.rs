@@ -1,8 +1,8 @@
 //! Determines who held which lock in a program that `redlatch-harness rehearse` has run.
 //!
 //! The program reports nothing, so the inputs are the sightings, which show when each node had a
-//! token, and the log of commands, which shows who sent the token. A worker is known by its
-//! connection.
+//! token, and the log of commands, which shows who sent the token. A *worker* is a part of the
+//! program that takes locks, such as a thread. The harness identifies it by its connection.
 //!
 //! A worker holds a lock from when a majority has its token, until it releases the lock or the ttl
 //! ends. The results are the events for the report, and any two workers that held a lock at once.

@@ -7,7 +7,8 @@
 //! - A removal or an extension *confirms* that, whereas an increment reveals a counter.
 //! - A key that is set in any other way is a lock only once it has been removed with its token.
 //!
-//! A fault has to hit even the first acquire, so all this is decided before the node has replied.
+//! A fault has to hit even the first acquire, so each command is classified as soon as the proxy
+//! receives it, without the node's reply.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -244,7 +245,8 @@ mod tests {
 
     #[test]
     fn faults_meet_only_the_commands_of_locks() {
-        // A fault may hit the commands that end with `!`.
+        // A trailing `!` marks each command that must count as a lock command. Faults hit only
+        // those.
         for (patterns, commands) in [
             ("", "SET k token NX PX 9!; GET k; EVAL 'get'del' 1 k token!"),
             ("", "EVAL 'exists'set'px' 2 k l token 9!"),

@@ -1,5 +1,5 @@
-//! The result of a run, and its verdict. `live`, `scorecard`, `soak` and `Subject` only format that
-//! verdict, and the stable public `Run` is built from it.
+//! The result of a run, and its verdict. `Subject` and the commands `live`, `scorecard` and `soak`
+//! only format that verdict, and the stable public `Run` is built from it.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ pub struct Judged {
     pub real_jumps: usize,
     pub findings: Vec<Found>,
     pub elapsed: Duration,
-    /// The longest stall. Zero if there was none, or if a client's crash has decided the run.
+    /// The longest stall. Zero if there was none, or if a client crashed, which no stall can
+    /// explain.
     pub stall: Duration,
     pub(in crate::live) doubt: Option<Doubt>,
     /// Whether the run happened to have too few extensions to judge them. That alone does not make

@@ -58,7 +58,8 @@ pub(super) fn play(
     add_fault_evidence(&mut record, plan);
 
     let demands = recovery_demands(&record, resources, healed_at..ended);
-    // Simulated clients have no error messages to judge, so leave out the outage.
+    // Leave out `outage`. The judge would check that the errors in that interval name the outage,
+    // but simulated clients have no error messages.
     Ok(Record { kept: key_states, demands, ended, outage: None, ..record })
 }
 
@@ -158,7 +159,8 @@ impl KeyLog {
 
     /// Returns what the node stores under the key at this time.
     fn read(&self, nodes: &impl Nodes, at_ns: u64) -> Content {
-        // A *withheld* node grants no lock, regardless of its keys.
+        // A node is *withheld* while the restart guard keeps it from granting any lock, regardless
+        // of its keys.
         if nodes.is_withheld(self.node, at_ns) {
             return Content::Withheld;
         }

@@ -318,7 +318,8 @@ impl<'a> Stage<'a> {
             nodes_in_use: self.plan.shape.nodes.into(),
             network: Arc::clone(&self.network),
             keys: keys.to_vec(),
-            // The keys are known and in the default database, so no filter has to find them.
+            // The locks' keys are in the default database. Their names are known, so the faults
+            // need no `filter` to recognize lock commands.
             database: 0,
             filter: None,
             cues: Arc::clone(&running.shared.cues),
@@ -441,8 +442,8 @@ impl<'a> Stage<'a> {
         let proxy_stalls = observers.proxy_pulse.stop();
 
         let mut record = Record {
-            // Record the stalls of the harness itself, but not `proxy_stalls`: the judge makes
-            // allowance only for the former.
+            // The judge makes allowance only for stalls of the harness itself, during which it
+            // reads the clients' replies late. So `proxy_stalls` go only into `context`, below.
             stalls: harness_stalls.clone(),
             demands: workload.demands,
             ..self.read_calls(events, workload.fault_phase, hello)

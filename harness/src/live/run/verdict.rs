@@ -101,9 +101,10 @@ impl FinishedRun<'_> {
         // Crashes and mistakes in commands come first, because they cause the other findings.
         let mut findings = self.client_crashes();
         findings.extend_from_slice(&self.context.unsafe_commands);
-        // Always report an excessive ttl in the scenario `calm`. In other scenarios, report it only
-        // together with a `KeyBeyondTtl` finding. A stall can also make a key outlive its ttl, and
-        // the excessive ttl proves that the `KeyBeyondTtl` finding was not caused by a stall.
+        // `excessive_ttl` means that a node reported a far longer ttl than was requested. Always
+        // report that in the scenario `calm`. In other scenarios, report it only if the judge has
+        // found a key that outlived its ttl (`KeyBeyondTtl`). A stall could explain that finding
+        // alone, but not the excessive ttl, which therefore proves that the client is at fault.
         let has_kept_key = recorded.iter().any(|found| found.harm() == Harm::KeyBeyondTtl);
         if self.scenario.focus == Focus::Commands || has_kept_key {
             findings.extend(self.context.excessive_ttl.clone());

@@ -166,8 +166,8 @@ pub(super) enum Focus {
 enum Timing {
     /// As in most scenarios.
     Usual,
-    /// No lock is held until it expires. While the other clients wait for an expiry, the judge
-    /// could not tell that they are stuck.
+    /// No lock is held until it expires. Otherwise the other clients would have to wait for that
+    /// expiry, and the judge could not tell whether they are waiting or stuck.
     ShortHolds,
     /// The node timeout is doubled.
     SlowNodes,

@@ -21,7 +21,8 @@ const RESOURCES: u8 = 2;
 const LAPSE_PERMILLE: u16 = 60;
 /// How many locks in 1,000 are usually extended.
 const EXTEND_PERMILLE: u16 = 300;
-/// How many locks in 1,000 are extended if a node fails. The judge needs several extensions then.
+/// How many locks in 1,000 are extended if a node fails. To tell whether extensions still work, the
+/// judge needs several of them during the fault.
 const EXTEND_OFTEN_PERMILLE: u16 = 600;
 
 /// The multiplier of the FNV-1a hash.

@@ -9,7 +9,8 @@
 //!                                                 the claim is made here
 //! ```
 //!
-//! This lets the checks detect a client that grants a lock whose keys have already expired.
+//! The client cannot have made its claim before a majority had replied. So if its keys had expired
+//! by then, the checks know that it has granted an expired lock.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -63,9 +64,9 @@ impl<'a> Traffic<'a> {
         let replied_at = *reply_times(&attempt, call).get(majority - 1)?;
 
         // Return `None` if the client claims zero validity although its keys cannot have expired
-        // yet. With a time, the judge would take this for the grant of an expired lock. The case
-        // arises after a slow connect, if the adapter counts the validity from the start of the
-        // call.
+        // yet. Given the time of the reply, the judge would conclude that the client has granted an
+        // expired lock. The case arises after a slow connect, if the adapter counts the validity
+        // from the start of the call.
         let claims_zero_validity = call.valid_until.is_some_and(|until| until <= call.ended);
         let earliest_key_expiry = attempt.first()?.seen + self.plan.ttl();
         if claims_zero_validity && replied_at < earliest_key_expiry {
@@ -108,8 +109,9 @@ impl<'a> Traffic<'a> {
 /// The content of the replies cannot identify the vote, because some scripts return nil for
 /// success.
 ///
-/// Retries matter because a waiting client may use one token for all its attempts. If its first
-/// reply counted, the lease would seem to end too soon, by the length of the whole wait.
+/// Retries matter because a waiting client may use one token for all its attempts. The judge counts
+/// the claimed validity from the majority's votes. So if the replies to the first attempt counted
+/// as votes, the lease would seem to end too soon, by the length of the whole wait.
 fn reply_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
     let mut votes = HashMap::new();
     for logged in attempt {

@@ -3,7 +3,8 @@
 //!
 //! A client has to compare the token before it deletes or extends a key. Otherwise a late command
 //! hits the lock of the next holder. The report quotes such a write to explain a finding that
-//! follows it. Plain commands and scripts leave different traces.
+//! follows it. A plain command, such as `DEL`, shows in its reply that it has changed a key. A
+//! script does not, so its effect is inferred from the polls.
 
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
@@ -311,6 +312,8 @@ mod tests {
     use crate::live::scenario::{Pace, Scenario, Sizes};
 
     /// c1 sets its key, c0 releases an old lock, and one more command comes before the next poll.
+    /// Each case has the reply to c0's release, that last command (its client, text and reply), the
+    /// results of the polls, and the expected number of foreign writes.
     #[test]
     fn a_blind_release_is_named_whatever_the_polls_have_missed() {
         let ms = Duration::from_millis;

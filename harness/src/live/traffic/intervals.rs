@@ -1,8 +1,9 @@
 //! Turns the polls of a `live` run into intervals in which the content of a lock's key is known.
 //!
-//! The state of a sighting lasts until the next one. But a key can change and change back between
-//! two polls. So each command for the key opens a *gap*, in which its content is uncertain. The
-//! checks of a run rely only on the time outside the gaps.
+//! A *sighting* is a poll that found a key changed. The key seems to keep that state until its next
+//! sighting. But a key can change and change back between two polls. So each command for the key
+//! opens a *gap*, in which its content is uncertain. The checks of a run rely only on the time
+//! outside the gaps.
 //!
 //! ```text
 //! polls       A     A     A     A     A     B     B

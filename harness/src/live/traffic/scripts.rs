@@ -1,7 +1,8 @@
 //! Analyzes the clients' scripts enough to label their calls in the timeline.
 //!
-//! A client also deletes keys outside its releases: after a failed extension, or by mistake in
-//! place of an extension. And it may retry an acquire with the same token.
+//! It is not enough to know which operation the harness had requested at the time. A client also
+//! deletes keys outside its releases: after a failed extension, or by mistake in place of an
+//! extension. And it may retry an acquire with the same token.
 
 use std::collections::{HashMap, HashSet};
 

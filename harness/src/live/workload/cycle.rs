@@ -1,11 +1,13 @@
 //! One cycle of a worker: it chooses a resource, acquires its lock, and holds it.
 //!
 //! Usually the resource is random. But two kinds of fault wait until client 0 locks the first
-//! resource. Its rivals avoid that resource meanwhile:
+//! resource. The other clients, its *rivals*, avoid that resource meanwhile:
 //!
-//! - *Cued faults* hit a certain step, such as the grant, which client 0 announces through `Cues`.
-//!   The resource is reserved from the start of the fault phase until that acquire has ended.
-//! - An outage tests an extension by client 0. The rivals are excluded for that whole cycle.
+//! - *Cued faults* begin at a certain step of one acquire by client 0, such as the grant. Its
+//!   worker announces these steps through `Cues`. The first resource is reserved for client 0 from
+//!   the start of the fault phase until that acquire has ended.
+//! - An outage of the nodes begins once client 0 holds the lock, so that it can test an extension.
+//!   The rivals are excluded for that whole cycle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,9 +43,10 @@ impl Worker {
         let cycle = self.choose_cycle();
         match cycle {
             // Keep the other clients (the *rivals*) away from the first resource for the whole
-            // cycle, for two reasons. If a rival locked some nodes, even a faulty extension would
-            // fail, and so look correct. And a rival's retries would hide when the keys expire,
-            // because the harness trusts its polls of a key only between commands on that key.
+            // cycle, for two reasons. First, a correct extension fails during the outage. If a
+            // rival locked some nodes, a faulty extension would fail too, and so look correct.
+            // Second, a rival's retries would hide when the keys expire, because the harness trusts
+            // its polls of a key only between commands on that key.
             Cycle::BeforeOutage => {
                 cues.rivals.exclude_during(self.work(cycle)).await?;
                 if self.shared.outage_start.is_waiting() {
@@ -52,8 +55,9 @@ impl Worker {
 
                 // The outage has begun. Lock the first resource once more, instead of drawing one,
                 // because the other clients may be stuck waiting for the other resource. Competing
-                // with them would split the nodes' votes when the outage ends. That would hide the
-                // bug of a client that grants a lock too late.
+                // with them would split the nodes' votes when the outage ends, so that client 0
+                // might get no grant. The run could then not detect a client that grants a lock too
+                // late.
                 self.work(Cycle::Targeted).await
             }
             // Register as a user of the first resource, so that client 0 can wait until this cycle

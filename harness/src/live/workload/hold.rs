@@ -7,9 +7,12 @@
 //! Holds are drawn at random, to exercise the whole client. In three cases, the scenario overrides
 //! the draw:
 //!
-//! - *Cued faults*, which have waited for this acquire, get the hold that the run's plan names.
-//! - An outage needs a holder that tries to extend during it.
-//! - A *validity test* needs locks that expire while they are held, half of them extended.
+//! - If faults are waiting for client 0's acquire or grant (their *cue*), `work.first` in the run's
+//!   plan can make that client hold the lock for most of its lease, or beyond it.
+//! - An outage of the nodes has to test an extension. So it begins when client 0 has got a lock,
+//!   which that client then tries to extend.
+//! - A *validity test* checks that a client does not rely on a lock for longer than its keys exist.
+//!   For that, locks are held until they expire, and half of them are extended first.
 
 use std::sync::PoisonError;
 use std::time::Duration;

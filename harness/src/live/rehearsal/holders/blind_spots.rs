@@ -1,8 +1,8 @@
 //! Finds the locks for which the harness would have missed a second holder.
 //!
-//! The harness recognizes a hold only by its token, and guesses its end in favor of the program. So
-//! a run without an overlap proves little, unless each holder had its own token and sent it again
-//! after the acquire.
+//! The harness recognizes a hold only by its token, and has to guess when it ended. In doubt it
+//! assumes an early end, which can hide an overlap. So a run without an overlap proves little,
+//! unless each holder had its own token and sent it again after the acquire.
 
 use std::collections::{HashMap, HashSet};
 

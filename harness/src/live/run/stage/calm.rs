@@ -27,8 +27,9 @@ use crate::live::workload::Worker;
 
 /// How many tests run at a time. Each starts one or two processes.
 const MAX_CONCURRENT_TESTS: usize = 4;
-/// The maximum ttl of a lock that a test lets expire. Other locks must not expire during a test,
-/// and this cap keeps the keys of the two kinds distinguishable by their ttl.
+/// The maximum ttl of a lock that a test lets expire. Locks that must not expire during a test have
+/// a longer ttl. This cap keeps the two ttls far enough apart that a key's ttl shows which kind of
+/// lock it belongs to.
 const MAX_SHORT_TTL: Duration = Duration::from_secs(8);
 /// How many ttls a reply may take. Many clients derive their timeouts from the ttl.
 const REPLY_TTLS: u32 = 2;
@@ -232,8 +233,9 @@ async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
 
 /// Combines two attempts at a rule. Normally the second attempt decides.
 ///
-/// The exception is a bug with `Excuse::Freeze` in the first attempt, followed by a pass. The rule
-/// is then skipped, because a stall may just as well have hidden the bug in the second attempt.
+/// The exception is a pass that follows a bug with `Excuse::Freeze`, which means that the client
+/// misbehaved for seconds. Either the machine froze during the first attempt, or a stall hid the
+/// bug in the second. There is no telling which, so the rule is skipped.
 fn weigh_attempts(first: &RuleResult, second: RuleResult) -> RuleResult {
     match (first, &second) {
         (Ok(Outcome::LibraryBug(_, Excuse::Freeze, _)), Ok(Outcome::Passed)) => {
@@ -254,9 +256,9 @@ fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
         Ok(Outcome::LibraryBug(harm, excuse, seen)) => violation(rule, harm, excuse, story(&seen)),
         Ok(Outcome::SuspectedBug(harm, seen)) => warning(rule, harm, story(&seen)),
         // The client does not support an op that the rule uses. If the rule needs a capability,
-        // ignore that: the client has just not declared it. For any other rule, report the error
-        // below. No capability declares that rule's op, so a broken op looks the same as an unknown
-        // one.
+        // this only means that the client has not declared it, so ignore the error. For any other
+        // rule, report the error below: without a declaration, the harness cannot tell an op that
+        // the client lacks from one that is broken.
         Err(RuleError::Unsupported(_)) if rule.needs.is_some() => return None,
         Err(error) => {
             // If the error shows no bug in the library, for example because only the adapter is at

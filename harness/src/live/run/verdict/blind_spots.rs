@@ -170,12 +170,14 @@ fn validity_hidden_by_stalls(run: &FinishedRun<'_>) -> Option<Doubt> {
     Some(Doubt::too_busy_to("measure the validity of a lock"))
 }
 
-/// Returns how long a stall may be without hiding that a client overstates its validity. After such
-/// a stall, most of the excess can still be observed.
+/// Returns how long a stall may be without hiding that a client overstates its validity. Despite
+/// such a stall, the harness still observes most of the time by which the client's lease outlasts
+/// its keys.
 ///
 /// The result is normally `MIN_STALL` multiplied by the run's scale. If a link is slow, it is also
-/// capped at a third of the link's delay. A faulty client then overstates its validity by one such
-/// delay, and scaling increases that delay less than it increases `MIN_STALL`.
+/// capped at a third of the link's delay. Over such a link, a faulty client overstates its validity
+/// by one delay. Scaling increases that delay less than it increases `MIN_STALL`, so without the
+/// cap, a stall could hide the whole excess.
 fn max_harmless_stall(run: &FinishedRun<'_>) -> Duration {
     let delays = run.plan.faults.iter().filter_map(|fault| {
         let FaultKind::Slow { by_us } = fault.kind else { return None };

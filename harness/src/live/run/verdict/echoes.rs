@@ -44,7 +44,8 @@ mod tests {
     use super::*;
     use crate::live::finding::{Excuse, Finding};
 
-    /// A `?` marks a warning, and a `!` a violation that no stall explains.
+    /// Creates a finding for the rule that `word` names. A trailing `?` makes it a warning, and a
+    /// trailing `!` a violation that no stall explains.
     fn found(word: &'static str) -> Found {
         let finding = Finding::new(Harm::NoLock, Duration::ZERO, None, word.to_owned());
         let excuse = if word.ends_with('!') { Excuse::Never } else { Excuse::ShortStall };

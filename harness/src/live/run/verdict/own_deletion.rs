@@ -1,8 +1,9 @@
 //! Recognizes a client that treats a failed extension like a failed acquire, and deletes its keys.
 //!
 //! Its application keeps working until the old validity ends, so the judge finds a holder without a
-//! majority, or two holders. Correct clients delete keys too: after they have reported a loss, or
-//! when the validity ends. And a deletion does no harm if the majority was gone before.
+//! majority, or two holders. Not every deletion is to blame, though. Correct clients delete their
+//! keys after they have reported a loss, or when the validity ends. And a deletion does no harm if
+//! the holder had already lost its majority.
 
 use std::time::Duration;
 
@@ -137,7 +138,8 @@ impl Holder<'_> {
 /// Returns `true` if `release` may have deleted the key, judging by its reply.
 ///
 /// Some release scripts always return nil, which looks like a rejection. So a rejected release also
-/// counts, provided that no release in the whole run got an accepting reply.
+/// counts, provided that no release in the whole run got an accepting reply, which suggests that
+/// the client has such a script.
 fn may_have_deleted(release: &Release, traffic: &[Event]) -> bool {
     let is_confirmation = |event: &Event| {
         matches!(
@@ -265,7 +267,7 @@ mod tests {
                 Case { releases: [DELETES, None, DELETES], gone_at: [302, 595, 302], ..GUILTY },
                 "n0, n2",
             ),
-            // c0 had only a bare majority.
+            // c0 had already lost its key on n2, so deleting the key on n0 cost it its majority.
             (Case { releases: [DELETES, None, MISSES], gone_at: [302, 595, 110], ..GUILTY }, "n0"),
             // The script of c0 always returns nil.
             (Case { releases: [MISSES; 3], ..GUILTY }, "n0, n1, n2"),
