@@ -338,8 +338,8 @@ impl<'a> CommandRunner<'a> {
         let caption = description.timeline_caption(&plan.scenario, &rehearsed.output);
         let artefacts = Artefacts {
             folder: format!("rehearse-{}-{:#x}", plan.scenario, plan.seed),
-            // Put the caption in `proven`, even if the run failed, because the timeline always
-            // shows `proven` as its headline.
+            // `proven` normally says what a passing run has proved. Put the caption there even if
+            // the run failed, because the timeline always shows `proven` as its headline.
             case: Case { replay: replay.clone(), proven: Some(caption), ..rehearsed.case },
         };
 
@@ -723,8 +723,9 @@ mod tests {
                 time_since_fault,
             };
             let caveats = passed.explanation();
-            // The explanation must contain the word "not" if and only if the report lists something
-            // as untested.
+            // `explanation` and `untested` must agree on whether the run left something untested.
+            // If it did, the explanation says "does not show" or "has not tested", so look for the
+            // word "not".
             let has_gaps = !passed.untested().is_empty();
             assert_eq!(
                 has_gaps,

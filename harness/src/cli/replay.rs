@@ -131,9 +131,9 @@ fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result
     let name = format!("replay-{}-{:#x}", plan.profile, plan.seed);
     let Some(violation) = outcome.violation else {
         args.output.write(&name, &Case::of_run(plan, &history, "sim", command))?;
-        // Check that the faults' targets exist, but only if the run has passed. A failing plan may
-        // have been shrunk to fewer nodes or clients, and can still contain a fault for one that
-        // was removed.
+        // Check that the faults' targets exist: the run may have passed only because a fault had no
+        // target. Don't check this after a failure. A failing plan may have been shrunk to fewer
+        // nodes or clients, and can still contain a fault for one that was removed.
         check_targets(plan)?;
         say!("everything holds");
         return Ok(Verdict::Valid);

@@ -21,9 +21,9 @@ use super::{Error, Verdict, read};
 
 /// How many times each scenario runs when a baseline is written.
 ///
-/// Later runs tolerate most failures that are missing from the baseline, unless they happen three
-/// times in a row. A failure that did not appear in any of five runs is unlikely to be that
-/// frequent.
+/// Five runs may miss a rare failure, but that does little harm. With `--baseline`, most failures
+/// that the file lacks fail the command only if they happen three times in a row. A failure that
+/// appeared in none of five runs is unlikely to do that.
 const BASELINE_ROUNDS: u64 = 5;
 
 const END_OF_OUTPUT: &str = "The end of the command's output:";

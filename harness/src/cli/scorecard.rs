@@ -324,7 +324,8 @@ impl<'a> Schedule<'a> {
     fn can_run(&self, server: &Server, scenario: &Scenario) -> bool {
         // If the main server can really shift its clock, run clock jumps only on servers that can
         // too; other servers only emulate a jump. The table shows a finding only if two runs had
-        // it, so all runs of a cell must use the same kind of jump.
+        // it. If a cell mixed both kinds of jump, a finding that only a real jump causes might
+        // occur just once.
         let plan = || scenario.plan(self.args.seed, self.sizes);
         let has_jump = || plan().faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
         let has_clock = |server: &Server| server.abilities.contains(&Ability::ClockShift);

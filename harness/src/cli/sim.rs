@@ -224,8 +224,8 @@ fn run_campaign(args: &Args, profile: Profile, seeds: u64) -> Result<Report, Err
 
     let bar = progress(seeds, "seeds")?;
     let on_progress = |finished_seeds| bar.inc(finished_seeds);
-    // `run_shipped` and `run_native` are equivalent to `run`, but are optimized even in debug
-    // builds.
+    // `run_shipped` and `run_native` are equivalent to `run`, but are not generic. So they are
+    // compiled in the simulator's crate, which is optimized even in debug builds.
     let report = match args.subject.kind() {
         SystemKind::Exclusive => campaign.run_shipped(&on_progress),
         SystemKind::Shared => campaign.run(&Shared::new(StateMachine::default()), on_progress),
@@ -263,7 +263,8 @@ fn format_row(report: &Report) -> String {
 
 /// Describes the grants and faults per second of CPU time.
 ///
-/// The ratio of simulated time to real time would say less, because idle clients inflate it.
+/// These rates measure the simulator's speed better than the ratio of simulated time to real time.
+/// The simulator skips the time in which clients are idle, which inflates that ratio.
 fn format_rates(report: &Report, cpu: Duration) -> String {
     let faults = report.struck.values().sum();
     let per_second = |count: u64| count as f64 / cpu.as_secs_f64();

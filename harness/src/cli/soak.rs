@@ -144,7 +144,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let live_time = round_time * LIVE_SLOTS / SLOTS_PER_ROUND;
 
     let start = Instant::now();
-    // Read the commit first: writing the page makes the tree dirty.
+    // Read the Git commit first. Writing the report can change a tracked file, after which `commit`
+    // would append `-dirty`.
     let commit = commit();
     for _ in 0..rounds {
         for profile in Profile::ALL {
@@ -196,8 +197,8 @@ fn shuffled_jobs(setups: &[Arc<Setup>]) -> Vec<Job> {
     }
 
     fastrand::shuffle(&mut jobs);
-    // Move `calm` to the front, so that even a short soak runs it. No other scenario checks the
-    // clients' Redis commands.
+    // Move `calm` to the front, so that even a short soak runs it. No other scenario checks whether
+    // the clients' Redis commands would do harm if they arrived late.
     jobs.sort_by_key(|job| job.plan.scenario != "calm"); // `false` sorts first
     jobs
 }

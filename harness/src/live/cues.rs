@@ -105,7 +105,7 @@ impl Cues {
 
         let mut begun = self.faults_begun.subscribe();
         let all_begun = begun.wait_for(|begun| *begun >= self.faults_before_acquire);
-        // Ignore a timeout: if a fault does not begin, its record shows that.
+        // Ignore a timeout: if a fault does not begin, its `FaultRecord` shows that.
         drop(timeout(self.scale.of(SIGNAL_TIMEOUT), all_begun).await);
     }
 

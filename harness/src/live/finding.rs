@@ -91,7 +91,7 @@ impl Harm {
 pub enum Problem {
     /// A safety rule was violated, for example by two holders or by fencing tokens out of order.
     Violated,
-    /// Without a fence the resource accepted a late write.
+    /// The client has no fencing tokens, so the resource accepted a write from a former holder.
     LateWrite,
     /// An operation did not return.
     Hung,
@@ -195,8 +195,8 @@ impl Finding {
     }
 }
 
-/// A `Finding` with additional details. They are kept here, because `Finding` is part of the stable
-/// public API.
+/// A `Finding` with additional details. They need a separate type, because adding fields to
+/// `Finding` would break the stable public API.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Found {
@@ -256,7 +256,7 @@ pub enum Cause {
     Rule(&'static str),
     SharedToken,
     WallClock,
-    /// The client sends this Redis command without a guard.
+    /// The client changes a lock's key with this Redis command, which does not compare the token.
     Command(String),
 }
 

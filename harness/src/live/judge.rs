@@ -7,8 +7,9 @@
 //! The judge is conservative: any delay that a busy machine may have caused counts in the client's
 //! favour. Clients report to the harness through a pipe, which adds a delay. So a lock counts as
 //! held only from when the harness read the grant, until the earliest time at which its validity
-//! may have ended. If the proxies did not see when a majority replied, that is at least [`PIPE`]
-//! before the reported end. A key is taken to exist only while the node certainly stored it.
+//! may have ended. To find that time, the judge counts the reported validity from when a majority
+//! of nodes had replied. If the proxies did not see that moment, it shortens the validity by at
+//! least [`PIPE`] instead. A key is taken to exist only while the node certainly stored it.
 //! Intervals shorter than [`SHORTEST`] are ignored.
 
 mod claims;
@@ -44,7 +45,7 @@ pub const LOSS_LATE: Duration = Duration::from_millis(250);
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const CLEAN_UP: Duration = Duration::from_millis(200);
 /// The extra time that an operation gets before it counts as hung. Some clients limit their retries
-/// by count rather than by time.
+/// by count rather than by time, so they can overrun the wait that the harness requested.
 pub(super) const HANG_TOLERANCE: Duration = Duration::from_secs(2);
 /// The threshold for a *stall*, in which the machine is too busy to run the harness. A thread wakes
 /// every few milliseconds, and a longer gap between two wakeups is recorded as a stall.
@@ -100,8 +101,9 @@ pub(super) fn find_all(record: &ScaledRecord<'_>) -> Vec<Found> {
     findings
 }
 
-/// Returns the findings that a stall may have hidden. `found` has the findings that were reported
-/// anyway; a finding with the same `Harm` as one of them is left out.
+/// Returns the findings that a stall may have hidden. The rules give a client extra time for each
+/// stall, and that allowance can also cover up a real bug. `found` has the findings that were
+/// reported anyway; a finding with the same `Harm` as one of them is left out.
 pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) -> Vec<Finding> {
     if record.stalls.is_empty() {
         return Vec::new();

@@ -43,15 +43,16 @@ const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(20);
 
 /// The read-only script for one poll. Returns the value and `PTTL` of each key, whether the restart
 /// guard's marker matches the server's `run_id`, and whether the node is in quarantine.
+/// `poll_command` explains the marker and the quarantine.
 ///
 /// `KEYS` has the marker, the quarantine key, and then the watched keys. If a watched key is not a
 /// string, `GET` fails, and `pcall` returns the error as a table. The script then returns the
 /// joined elements of a hash or a set, or the name of any other type.
 ///
 /// If a client has a key prefix, it appends that prefix to the names of the marker and the
-/// quarantine key. Adapters do not report the prefix separately. So `ARGV[1]` is the full key of a
-/// lock, and the script tries each of its prefixes until it finds a marker. The rest of `ARGV`, if
-/// present, has the database of each watched key.
+/// quarantine key. Adapters do not report the prefix separately. But each lock's key begins with
+/// it, so `ARGV[1]` is the full key of a lock, and the script tries each prefix of that key until
+/// it finds a marker. The rest of `ARGV`, if present, has the database of each watched key.
 const POLL_SCRIPT: &str = "
     local seen = {}
     for i = 3, #KEYS do
@@ -428,8 +429,8 @@ impl PollReply {
 /// Parses the value and the `PTTL` of one key.
 fn parse_key_state(reply: Answer, may_vote: bool) -> io::Result<Seen> {
     match into_array(reply)? {
-        // Ignore the value, because the node grants no lock anyway. On a former replica, the value
-        // may still be an earlier owner's token.
+        // The restart guard keeps this node from granting any lock, so ignore the key's value. It
+        // could be misleading: on a former replica, it may still be an earlier owner's token.
         [_, Answer::Integer(_)] if !may_vote => Ok(Seen::Withheld),
         [Answer::Text(value), Answer::Integer(pttl)] => {
             // `PTTL` is negative for a key that never expires.

@@ -21,8 +21,8 @@ use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, t
 pub const VERSION: u32 = 1;
 /// The maximum length of a run, before scaling. Most runs take two seconds.
 pub(super) const MAX_RUN: Duration = Duration::from_secs(180);
-/// Calculations that depend on a clock's speed clamp its drift to at least this value, which is a
-/// tenth of the true speed.
+/// The lowest clock drift that calculations use. With this drift, a clock runs at a tenth of the
+/// true speed. The limit is needed because they divide by the speed, which must not be zero.
 pub(super) const MIN_RATE_PPM: i32 = -900_000;
 /// The speed of a true clock, in parts per million.
 pub(super) const TRUE_SPEED_PPM: f64 = 1e6;
@@ -282,7 +282,7 @@ pub fn check_kind(kind: FaultKind, target: Target) -> Result<(), PlanError> {
 
 impl Shape {
     /// Returns `true` if a round trip with this one-way delay takes at most two thirds of the node
-    /// timeout.
+    /// timeout. A correct client has to keep getting locks under such a delay.
     pub(super) const fn allows_delay(self, by_us: u32) -> bool {
         let node_timeout_us = self.node_timeout_ms as u64 * 1_000;
         let max_one_way_us = node_timeout_us / 3;

@@ -4,7 +4,8 @@
 //! runs. So on Linux, each child asks the kernel for SIGKILL when its parent dies
 //! (`PR_SET_PDEATHSIG`). That "parent" is the *thread* that forked, and threads of tests and
 //! runtimes end early; therefore all children are forked by one thread that lives as long as the
-//! process. Other systems have no such call, and [`workspace`](super::workspace) kills the servers.
+//! process. Other systems have no such call, so there the cleanup script of
+//! [`workspace`](super::workspace) kills the servers.
 
 use std::fs;
 use std::io;
@@ -185,7 +186,8 @@ impl Process {
             self.status = self.child.try_wait().ok().flatten();
             if self.status.is_some() {
                 // Kill the process's descendants too, by signalling its group. The process has been
-                // reaped, but the kernel does not reuse the group's id while any descendant exists.
+                // reaped, which would normally free its id for reuse. But that id is also the
+                // group's id, which the kernel does not reuse while any descendant exists.
                 let _ = kill_process_group(self.pid, Signal::KILL);
             }
         }

@@ -228,7 +228,7 @@ impl Extension {
     }
 }
 
-/// A node's key for a resource, during an interval.
+/// An interval in which the lock key of one resource on one node certainly had the same content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Kept {
@@ -289,7 +289,8 @@ pub struct FaultRecord {
     pub trouble: Option<String>,
 }
 
-/// A lock that must be granted, because all faults have ended and no client holds it.
+/// One of the final acquires of a run. It must be granted by its deadline, because all faults have
+/// ended and no client holds the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Demand {

@@ -129,8 +129,9 @@ impl Rehearsal {
     /// Begins the faults of a scenario, runs `work`, and returns its output when the faults are
     /// over.
     ///
-    /// A fault that destroys locks, such as `flush` or `clock-jump`, is over when `work` begins. So
-    /// call this while you hold the lock, and name its key with [`with_keys`](Self::with_keys).
+    /// A fault that destroys locks, such as `flush` or `clock-jump`, is instantaneous, and is over
+    /// when `work` begins. It can hit only a lock that is already held. So call this while you hold
+    /// the lock, and name its key with [`with_keys`](Self::with_keys).
     ///
     /// # Errors
     /// As [`play`](Self::play) and [`Faults::over`], and [`RunError::Unknown`] if the faults have
@@ -295,7 +296,8 @@ pub struct Faults {
 struct InjectionResult {
     records: Vec<FaultRecord>,
     /// How many connections and commands the proxy of node 0 had seen when the faults ended.
-    /// `during` uses the number to check that the work began in time.
+    /// `during` compares it with the count from just before the user's work. If it has not grown,
+    /// the work did not use that node until the faults were over.
     first_link_uses_at_end: u64,
 }
 

@@ -228,7 +228,8 @@ pub fn simulate_at(
     let record = simulation::play(system, abilities, scenario, scaled_plan, scale)
         .map_err(|error| RunError::Plan(error.to_string()))?;
 
-    // A simulated client does not describe itself. `key` is a template for the name of its keys.
+    // A simulated client sends no reply to `init`, so create its `Hello` here. `key` is the
+    // template for the name of a lock's key.
     let hello =
         Hello { name: "simulated".into(), abilities: abilities.into(), key: "{resource}".into() };
     let finished = FinishedRun {
@@ -247,8 +248,8 @@ pub fn simulate_at(
 /// Returns the scenario that `plan` names, adjusted to the plan's faults. The adjustment waives the
 /// guarantees that no client can keep under those faults.
 fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {
-    // Check for `RANDOM` separately. It is not in `SCENARIOS`, because it generates no faults of
-    // its own.
+    // Check separately for `RANDOM`, the scenario that random plans name. It is not in `SCENARIOS`,
+    // because it generates no faults: each random plan brings its own.
     let named = if plan.scenario == RANDOM.name { &RANDOM } else { scenario(&plan.scenario)? };
     Ok(named.adjusted_to(plan))
 }

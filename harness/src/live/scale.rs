@@ -122,9 +122,10 @@ impl Scale {
     /// Scales the delay of a link. `by_us` and `shape` are the unscaled values.
     ///
     /// Many clients have a fixed timeout, which a fully scaled delay could exceed. So if clients
-    /// must tolerate the delay, it grows by at most 2 % of the increase in the ttl. (2 % is twice
-    /// the margin for clock drift.) For example, if the ttl goes from 500 ms to 2 s, a delay of
-    /// 40 ms becomes 70 ms instead of 160 ms.
+    /// must tolerate the delay (see `Shape::allows_delay`), it grows by at most 2 % of the increase
+    /// in the ttl. (That is twice the 1 % of the ttl that clients allow for clock drift.) For
+    /// example, if the ttl goes from 500 ms to 2 s, a delay of 40 ms becomes 70 ms instead of
+    /// 160 ms.
     fn stretch_delay(self, by_us: u32, shape: Shape) -> u32 {
         // A delay that is meant to cause timeouts has to grow as much as the timeout does.
         let must_be_tolerated = shape.allows_delay(by_us);

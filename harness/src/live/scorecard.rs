@@ -4,8 +4,9 @@
 //! scenario. `redlatch-harness scorecard` runs each cell several times, and counts its findings by
 //! headline. A finding is one of two things:
 //!
-//! - A *failure* is a violation or a warning of `live`.
-//! - A *remark* is something that `live` accepts, such as two holders with fencing tokens.
+//! - A *failure* is a finding that the command `live` reports as a violation or a warning.
+//! - A *remark* is a finding for which `live` does not blame the client, such as two holders whose
+//!   fencing tokens protected the resource.
 //!
 //! A finding of either kind is *confirmed* once two runs have had it. A cell's text names only
 //! confirmed findings.
@@ -164,7 +165,7 @@ impl Cell {
             self.confirmed_findings().map(|finding| finding.problem.as_str()).collect();
 
         // If the cell has `TwoHolders`, omit `NoMajority` as redundant: two holders cannot both
-        // have a majority.
+        // have a majority, so the first finding implies the second.
         if headlines.contains(&Harm::TwoHolders.headline()) {
             headlines.retain(|headline| *headline != Harm::NoMajority.headline());
         }

@@ -1,8 +1,9 @@
-//! The rules of `redlatch-harness scripted`, for faults around a lock that a plan cannot express.
+//! The tests of `redlatch-harness scripted`. Each follows fixed steps to cause a fault that a
+//! `Plan` cannot express, such as an HTTP proxy that mixes up responses.
 //!
 //! Each function starts its own servers, and returns a description of the bug that it has found or
-//! suspects, or `None` if the client has passed. A function fails if the client does not work
-//! before the fault.
+//! suspects, or `None` if the client has passed. A function returns an error if the client does not
+//! work before the fault.
 
 use super::adapter::AdapterCommand;
 use super::adapter::rules::renewal::Loss;

@@ -1,8 +1,9 @@
 //! Determines who owned each lock key, and when, after a `live` run has ended.
 //!
 //! The checks of a run do not rely on the clients' own reports alone. They also use the proxies'
-//! log of commands, and the sightings. Tokens link these two sources: a sighting shows which token
-//! a key had, and the log shows who sent it.
+//! log of commands, and the *sightings*: the changes of keys that the harness saw by polling the
+//! nodes. Tokens link these two sources: a sighting shows which token a key had, and the log shows
+//! who sent it.
 //!
 //! `Traffic` holds both, and each submodule answers one question about them.
 

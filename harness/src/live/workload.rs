@@ -162,8 +162,9 @@ impl Worker {
 
     /// Returns the client's errors and stderr. Dropping its adapter kills the process.
     pub(super) fn into_output(mut self) -> Output {
-        // Take back a recorded crash if the process is still running. `abandon` records an invalid
-        // line of output as a crash, because the line may be the last message of a dying runtime.
+        // `abandon` also sets `crashed_at` if the client prints an invalid line, because that line
+        // may be the fatal error of a runtime that is about to exit. If the process is still
+        // running now, it has not crashed, so clear the field.
         if self.output.crashed_at.is_some() && self.adapter.is_running() {
             self.output.crashed_at = None;
         }

@@ -8,8 +8,9 @@
 //! process group so that Ctrl-C does not reach it.
 //!
 //! If the cleaner is killed too, the next process that opens a workspace removes the abandoned
-//! folder. A living owner holds a file lock, which the kernel releases when the process exits. A
-//! process id would not be enough, because it can be reused.
+//! folder. It recognizes such a folder by an unlocked `OWNER_FILE`: the owner keeps that file
+//! locked, and the kernel releases the lock when the owner exits. Storing the owner's process id
+//! would not be enough, because ids are reused.
 
 use std::fs::{self, File, TryLockError};
 use std::io;

@@ -42,8 +42,9 @@ fn redact_line(line: &str) -> String {
 
 /// Returns a name that no other run uses, and that [`redact`] does not mistake for a token.
 ///
-/// The name is `NUMBER.label`. The random number has no letters, so it does not look like a token.
-/// The dot keeps it a separate word, even if the caller appends text to the name.
+/// The name is `NUMBER.label`. Only a word with both digits and letters looks like a token, and the
+/// random number has no letters. The dot keeps the number a separate word, apart from the label and
+/// any text that the caller appends.
 pub(crate) fn unique_name(label: &str) -> String {
     let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
     format!("{random}.{label}")

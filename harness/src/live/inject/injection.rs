@@ -178,7 +178,7 @@ impl<'a> Injection<'a> {
     /// Kills and restarts one node, and returns the evidence.
     ///
     /// Returns `None` if the crash is a power loss (`Keep::Synced`), and the key of the run's first
-    /// resource has survived it.
+    /// resource has survived it. The fault has then had no effect on the lock.
     async fn crash_node(&self, node: usize, keep: Keep) -> Result<Option<String>, NodeError> {
         // For a power loss (`Keep::Synced`), read the lock's key before the crash, to see
         // afterwards whether it has survived. With `Keep::All` and `Keep::Nothing`, that is known
@@ -493,8 +493,8 @@ impl<'a> Injection<'a> {
         let evidence = release_rules(&rules);
         let has_dropped_reply = !evidence.is_empty();
         if then == Then::Hang && has_dropped_reply {
-            // A connection that has lost data stays unresponsive even without its rule. Reset it,
-            // as TCP eventually would.
+            // After dropping a reply, the proxy delivers no later reply on that connection, even
+            // once the rule is released. Reset the connection, as TCP eventually would.
             for &id in &self.link_ids {
                 self.on_link(id, Link::reset_all).await?;
             }

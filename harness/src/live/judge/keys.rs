@@ -1,8 +1,9 @@
 //! Finds keys that stay on a node for too long, and block a lock that no client holds.
 //!
-//! The harness polls the nodes during a run. Each `Kept` of the record is an interval in which
-//! one key on one node certainly had the same content. Any command for the key interrupts that
-//! certainty, even a rival's acquire that changes nothing. So this module first joins the pieces:
+//! The harness polls the nodes during a run. Each `Kept` of the record is an interval in which one
+//! key on one node certainly had the same content. Any command for the key interrupts that
+//! certainty, even a rival's acquire that changes nothing. A key that stays for long is therefore
+//! recorded as many short pieces, which this module first joins:
 //!
 //! ```text
 //! recorded   [token A] [token A] [token A] [free] [token B]

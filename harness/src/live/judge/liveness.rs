@@ -58,7 +58,8 @@ pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &H
     }
 }
 
-/// Like `find_blocked_call`, but also applies if the outage was too short only because of stalls.
+/// Like `find_blocked_call`, but also judges an outage that would have reached `min_outage_length`
+/// if the machine had not stalled.
 ///
 /// The finding does not count against the client. It shows that the run may have missed a problem.
 pub(super) fn suspect_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
@@ -216,9 +217,9 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
 /// Returns `true` if `key` may come from a *repair*. In a repair, a node that has lost the key
 /// rejects an extension (here `grant`), and the holder then writes the key to that node again.
 ///
-/// A repaired key does not make a loss report false. A delayed repair can land after another client
-/// has held the lock, so the holder is right to ignore the node until it has accepted another
-/// extension.
+/// A loss report is false only if a majority still stores the key, and a repaired key must not
+/// count towards that majority. A delayed repair can arrive after another client has held the lock,
+/// so the holder is right to ignore that node until the node has accepted another extension.
 fn may_be_repaired(record: &ScaledRecord<'_>, acquire: &Acquire, grant: Grant, key: &Kept) -> bool {
     let is_extension = grant.requested_at > acquire.asked;
 

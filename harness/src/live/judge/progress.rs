@@ -294,10 +294,10 @@ mod tests {
             (150, 1, 120, true),
             (10, 1, 110, true),
             (3, 375, 110, true),
-            // A slow client.
+            // A slow client has too few failures for the one grant to count as luck.
             (4, 100, 110, false),
             (2, 375, 110, false),
-            // A client that reports a contended lock as an error.
+            // The lock is held during all these acquires, so their errors are not needless.
             (150, 1, 690, false),
         ] {
             let acquire =
@@ -338,7 +338,8 @@ mod tests {
             (2, 15, 1, true, None),
             // The validity was running out, so the extensions were right to fail.
             (1, 8, 400, true, None),
-            // Another kind of fault may rightly keep one client from extending.
+            // No node has failed. Another kind of fault, such as a cut link, may rightly keep one
+            // client from extending.
             (1, 8, 1, false, None),
             // If no extension succeeds, the judge reports a violation, and no warning about luck.
             (0, 8, 1, true, Some(Blame::Violation)),

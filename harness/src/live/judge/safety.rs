@@ -1,7 +1,8 @@
 //! The judge's safety rules: a holder has a majority, no expired lock is granted, and holders
 //! exclude each other.
 //!
-//! The rules check the intervals that `claims` computes.
+//! A client counts as a holder only during a *claim*: an interval in which it certainly relied on
+//! its lock. The module `claims` computes these intervals.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -199,7 +200,9 @@ enum Step<'a> {
     /// that were granted before this step.
     Requested(&'a Acquire),
     Granted(&'a Acquire, &'a Hold),
-    /// An extension succeeded after a gap in the holder's leases, and so began a new claim.
+    /// An extension succeeded when the client's previous lease may already have ended. The client
+    /// does not count as a holder in between, so the extension begins a new `Claim`. Like a grant,
+    /// it must not overlap another client's claim.
     Extended(&'a Claim<'a>),
     /// A client read or wrote the resource that the lock protects.
     Accessed(&'a Event),
@@ -224,8 +227,9 @@ fn replay_lock(record: &ScaledRecord<'_>, resource: usize, claims: &[Claim<'_>])
                 checker.ask(at, acquire.client);
             }
             Step::Granted(acquire, hold) => {
-                // A very short hold has no claim. Give the checker an expired lease in that case,
-                // so that it still checks the fencing token.
+                // A hold has no claim if it is so short that nothing of it is left after allowing
+                // for delays. Give `checker` an expired lease in that case, so that it still checks
+                // the fencing token.
                 let lease = initial_claim(claims, acquire).map_or_else(expired_lease, to_lease);
                 for broken in checker.grant(at, acquire.client, hold.fence, lease) {
                     findings.push(violation(at, acquire.client, broken));

@@ -116,7 +116,8 @@ impl Renewal<'_> {
         }
 
         // Restore the keys after at most a sixth of the ttl, even if the release is still retrying.
-        // They have to be back before the client's first renewal is due.
+        // They have to be back before the client's first renewal is due. Otherwise that renewal
+        // would fail, and even a faulty client might stop renewing.
         let max_hidden_time = self.ttl / 6;
         self.run_on_nodes(HIDE_KEY, &key)?;
         let mut releasing = pin!(holder.adapter.release(&handle, self.ttl + PATIENCE));

@@ -70,8 +70,8 @@ impl Trial<'_> {
     /// `max_hold`, although a client may ignore that setting.
     async fn start_client_behind(&self, links: &[Link]) -> Result<Client, RuleError> {
         let urls: Vec<_> = links.iter().map(Link::url).collect();
-        // Leave room for more than ten timeouts in a row: a client may query five nodes in
-        // sequence, and then query them again to clean up.
+        // Let more than ten node timeouts in a row fit into `max_hold`: a client may query five
+        // nodes in sequence, and then query them again to clean up.
         let node_timeout = Some(self.max_hold() / 12);
         let options = Options { max_ttl: LONG_TTL, node_timeout, ..Options::default() };
         let client =

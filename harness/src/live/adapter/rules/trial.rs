@@ -34,7 +34,8 @@ pub(super) const SHORT_WAIT: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The result of testing one rule. It says whether the adapter or its library is at fault, because
-/// `adapter check` judges the adapter, whereas `calm` judges the library.
+/// the same tests have two users: the command `adapter check` judges the adapter, whereas the
+/// scenario `calm` judges the library.
 pub(crate) type RuleResult = Result<Outcome, RuleError>;
 
 /// The outcome of a test in which the adapter followed the protocol.
@@ -52,9 +53,9 @@ pub(crate) enum Outcome {
 /// The reason why a test did not pass. Its message says what was seen.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RuleError {
-    /// The rule is broken. If the library may be the cause, `bug` has the harm, and the shortest
-    /// stall of the machine that could cause a false alarm. It is `None` if only the adapter can be
-    /// the cause.
+    /// The rule is broken. If the lock library may be the cause, `bug` has the bug's effect
+    /// (`Harm`), and how long the machine would have to stall for a correct library to fail in the
+    /// same way (`Excuse`). `bug` is `None` if only the adapter can be the cause.
     #[error("{seen}")]
     Broken { seen: String, advice: &'static str, bug: Option<(Harm, Excuse)> },
     /// The nodes do not store the lock under the key that the adapter has declared. Contains the

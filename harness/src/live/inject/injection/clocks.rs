@@ -63,8 +63,8 @@ impl Injection<'_> {
         for &node in &self.nodes {
             let key = self.context.first_key();
             // Move a real clock only forwards, and emulate a jump backwards. A fencing token may be
-            // derived from a node's clock, and the judge does not allow for tokens from a clock
-            // that was set back.
+            // derived from a node's clock, so setting that clock back could yield a lower token,
+            // for which the judge would blame the client.
             let may_move = by_ms > 0 && self.may_move_clock(node);
             let jump = self.on_node(node, move |server| {
                 let left_ms: i64 = server.query_in(database, &["PTTL", &key])?;
