@@ -170,8 +170,9 @@ impl Node {
             _ => return None,
         };
         let token = Token::from_hex(token).ok()?;
-        // Match the pattern only if it is plain hex, as a prefix of the token. The model stores
-        // nothing but tokens, so any other pattern is taken to match every key.
+        // `pattern` is a Lua pattern for the values that `replace.lua` may replace. The model has
+        // no Lua: if the pattern is plain hex, it is matched as a prefix of the token. The model
+        // stores nothing but tokens, so any other pattern is taken to match every key.
         let digits = pattern.filter(|it| it.iter().all(u8::is_ascii_hexdigit)).unwrap_or_default();
         let key = self.read_key(now, name).filter(|key| key.token.to_hex().starts_with(digits));
         if let Some(key) = key {

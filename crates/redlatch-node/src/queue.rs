@@ -1,4 +1,8 @@
 //! The queue of clients that wait for a resource.
+//!
+//! A client joins by sending a release with a queue position. When a release frees the key, the
+//! node *reserves* it briefly for the first waiter. A *listener* is notified of its turn through
+//! Pub/Sub. A *poller* has to ask for its position, with a read-only *peek*.
 
 use std::hash::{Hash, Hasher};
 
@@ -286,7 +290,8 @@ impl<const W: usize> WaitQueue<W> {
     /// Counts the waiters ahead of `poller`, and also returns whether `poller` itself is queued.
     ///
     /// Two kinds of pollers are ignored: those that have expired, and the one whose nonce is in the
-    /// lock key (`holder`).
+    /// lock key (`holder`). That poller's turn has come, but it stays queued until its reservation
+    /// ends.
     pub(crate) fn ahead_of(
         &self,
         now: WallMillis,

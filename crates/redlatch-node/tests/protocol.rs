@@ -69,7 +69,8 @@ fn the_fence_rises_with_each_owner() {
     }
 }
 
-/// R15: a client with a wrong clock does not affect the fences of later clients.
+/// R15: a node replaces a proposal that is over 250 ms from its own clock. So a client with a wrong
+/// clock does not affect the fences of later clients.
 #[test]
 fn the_nodes_time_counts_if_the_clients_is_not_near_it() {
     let now = NOW * 1_000;
@@ -260,8 +261,9 @@ fn the_waiters_of_a_client_that_does_not_use_a_reservation_are_skipped() {
     assert_eq!(hand_over(&mut cell, token(8, 1), &[1, 2]).1, [other]);
 }
 
-/// R18: a delayed release can put a waiter back in the queue after it has left. That waiter gets
-/// only one reservation, even if its client keeps sending other commands.
+/// R18: a waiter joins the queue with a release, so a delayed release can put a waiter back in the
+/// queue after it has left. That waiter gets only one reservation, even if its client keeps sending
+/// other commands.
 #[test]
 fn a_waiter_that_has_left_costs_one_reservation() {
     let [left, other] = [nonce(1, 0), nonce(2, 0)];

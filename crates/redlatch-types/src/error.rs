@@ -86,7 +86,8 @@ pub enum Error {
         loss: Loss,
     },
     /// Too few nodes extended the lock. It is still held for `remaining`, and the extension is
-    /// retried. Late replies can keep the lock for longer than that, so release it.
+    /// retried. Nodes that accept a retry late can keep the lock held for longer than that, so
+    /// release it instead of waiting for it to expire.
     AtRisk {
         /// The locked resources.
         resources: Resources,

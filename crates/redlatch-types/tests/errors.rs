@@ -48,7 +48,8 @@ fn a_holder_is_named_with_the_time_since_its_grant() {
     let fence = Fence::new(u64::try_from(since.as_micros()).expect("a time"));
     assert_eq!(Holder::new("worker-7".into(), fence).to_string(), "worker-7 for 10 h");
     assert_eq!(Holder::new("worker-7".into(), None).to_string(), "worker-7");
-    // A node whose clock is ahead must not cause a panic.
+    // If a node's clock is ahead, its fence dates the grant in the future. That must not cause a
+    // panic.
     let last = Fence::new(Fence::MAX);
     assert_eq!(Holder::new("worker-7".into(), last).to_string(), "worker-7");
 }

@@ -287,8 +287,9 @@ fn what_a_user_may_not_ask_is_told_to_be_unknown() {
         assert!(hint.contains(&format!("+{name}")), "{hint}");
         assert!(!ended.stdout.contains("s3same"), "{ended:?}");
     }
-    // Forbid `CONFIG`, so that `doctor` cannot read the fsync policy. That needs no diagnostic
-    // here: the policy matters only if there is a file to sync, and no restart guard.
+    // Forbid `CONFIG`, so that `doctor` cannot read the fsync policy. Expect no `unverified`
+    // diagnostic for that: the policy matters only with an append-only file and no restart guard,
+    // and this server has no such file.
     let rules = all_but(&["-config"]);
     let server = RedisServer::builder().user("locker", "s3same", &rules).start();
     let url = server.url_as("locker");

@@ -100,7 +100,8 @@ fn whoever_the_command_has_started_ends_with_it() {
     let cluster = Cluster::start(3);
     let endless = "echo started; while :; do sleep 0.01; done";
     let shell = format!("sh -c '{endless}'; :");
-    // Also try Python: unlike a shell, it closes inherited file descriptors in its children.
+    // Also try Python: unlike a shell, it closes inherited file descriptors in its children, so
+    // redlatch cannot track them through an inherited pipe.
     let python = format!(
         "exec python3 -c 'import subprocess; subprocess.call([\"sh\", \"-c\", \"{endless}\"])'"
     );
@@ -116,7 +117,7 @@ fn whoever_the_command_has_started_ends_with_it() {
 }
 
 /// The command is a Python program, because Python closes inherited file descriptors in the workers
-/// that it spawns.
+/// that it spawns. Redlatch has to find such workers without the help of an inherited pipe.
 #[cfg(target_os = "linux")]
 #[test]
 fn the_lock_is_held_for_workers_that_outlive_the_command() {

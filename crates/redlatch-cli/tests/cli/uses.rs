@@ -1,4 +1,5 @@
-//! Cases of `run --once` and `revoke` that the conformance table cannot express.
+//! Cases of `run --once` and `revoke` that the shared table of cases in `tests/conformance` cannot
+//! express.
 
 use redlatch_tests::{Cluster, unique_resource};
 use rustix::process::Signal;

@@ -15,7 +15,8 @@ const MAX_EVENTS: usize = 16;
 /// One lock on one resource, with its own connections. For more than one, use an [`Endpoint`].
 ///
 /// Unlike an endpoint, it releases a lost lock automatically. If other threads work with a copy of
-/// the lease, update that copy before you send anything, or two clients can hold the lock.
+/// the lease, update that copy before you send anything. Otherwise the release can let another
+/// client in while those threads still rely on the lock.
 #[deprecated(since = "0.1.4", note = "use `Endpoint`, which has any number of locks")]
 pub struct Client {
     endpoint: Endpoint,
@@ -40,8 +41,8 @@ impl Client {
     }
 
     /// Creates another lock with the same nodes and settings. It inherits this client's cached
-    /// state: the nodes' clocks and scripts, and other clients' node lists. A new client can need
-    /// one more round trip, and waits up to 25 ms for a node that hangs (R20).
+    /// state: the nodes' clocks and scripts, and other clients' node lists. Without that state, a
+    /// client can need one more round trip, and waits up to 25 ms for a node that hangs (R20).
     ///
     /// # Errors
     /// If the resource is invalid.

@@ -41,8 +41,9 @@ const OVERTIME: Duration = Duration::from_secs(1);
 ///   keeps its wait and its position among other clients' waiters. Readers and calls with a limit
 ///   on attempts skip this queue.
 /// - Bursts queue too. The endpoint runs 4 to 512 attempts at a time, as many as its link carries
-///   without delay. The oldest call goes first, but the newest while callers cancel queued calls.
-///   Renewals and releases never queue.
+///   without delay. The oldest call normally goes first. While callers are cancelling queued calls,
+///   the newest goes first, because the oldest would probably be cancelled next. Renewals and
+///   releases never queue.
 /// - A queued call fails after five minutes, unless its [`Retry`](crate::Retry) allows longer. With
 ///   `ending_in_time`, time in the queue always counts towards the wait.
 /// - Calls with a limit on attempts do not wait for the end of an outage.
@@ -54,12 +55,14 @@ const OVERTIME: Duration = Duration::from_secs(1);
 /// reconnects on `READONLY` or `MASTERDOWN`, at most once a second. A release waits for an
 /// unavailable node, so it takes the node timeout if a majority is down.
 ///
-/// A request transport must reconnect itself. A release then waits only if the server replies, as
-/// with `LOADING`. After a transport error, the release fails and is retried in the background.
+/// A request transport must reconnect itself. With such a transport, a release waits for an
+/// unavailable node only if that node replies with a transient error, such as `LOADING`. After a
+/// transport error, the release fails and is retried in the background.
 ///
 /// Suppose that a restart has lost the key, and broken the connection. The release can report that
-/// loss only if the connection failed before the reply to `AUTH` or `SELECT`. If it failed later,
-/// an earlier try of the release may have deleted the key.
+/// loss only if the connection failed before the reply to `AUTH` or `SELECT`. Until that reply, the
+/// endpoint sends no lock commands. If the connection failed later, a missing key proves nothing:
+/// an earlier try of the release may have deleted it.
 pub struct Endpoint {
     nodes: Vec<Node>,
     quorum: Quorum,
@@ -155,8 +158,8 @@ impl Endpoint {
     /// any load balancer in between: if the load balancer drops a connection, the next call on it
     /// loses a node timeout.
     ///
-    /// The endpoint [is over](Self::is_over) correspondingly later, so exit when it [is
-    /// quiet](Self::is_quiet).
+    /// The endpoint [is over](Self::is_over) only once its idle connections have closed. To avoid
+    /// that wait, exit when it [is quiet](Self::is_quiet).
     #[must_use]
     pub const fn with_max_idle(mut self, max_idle: Duration) -> Self {
         self.streams.max_idle = max_idle;
@@ -327,7 +330,7 @@ impl Endpoint {
     /// | `Granted`, `Failed` | The acquire has its [`outcome`](Self::outcome). An adopted lock gets no `Granted`. A call that you cancel before its first attempt gets no event. |
     /// | `Retrying` | An attempt has failed, and another one follows. |
     /// | `Extended` | An extension or a renewal has succeeded. |
-    /// | `AtRisk` | An extension has failed. The endpoint retries. Late replies can keep the lock until you release it, without `Extended` or `Lost`. |
+    /// | `AtRisk` | An extension has failed. The endpoint retries. If the nodes keep accepting too late, the lock can stay held until you release it, and neither `Extended` nor `Lost` follows. |
     /// | `Lost` | You must stop working, and still release the lock. |
     /// | `Released` | A majority has confirmed the release, or has timed out. Failed and lost locks do not get this event. |
     pub fn poll_event(&mut self) -> Option<(LockId, Event)> {

@@ -175,8 +175,9 @@ impl Requests {
         let Some(first) = node.pending.get_mut(&id.0) else { return false };
 
         // Merge only the first attempt's release. A merged release counts as done if the reply
-        // reports a deletion. After several attempts, a deletion proves nothing: the deleted key
-        // may have been left by an earlier attempt.
+        // reports a deletion, which shows that request `id` ran after the acquire. But a release
+        // also deletes the keys of earlier attempts, so after several attempts a deletion proves
+        // nothing.
         let is_first_release =
             matches!(command.op, Op::Release { token, position: None } if token.attempt() == 1);
         let can_share =

@@ -49,7 +49,7 @@ pub struct MarkRound {
     pub after: Duration,
     pub nodes: NodeSet,
     /// The ttl of the mark: `keep`, minus the time since the job ended. With the full `keep`, a
-    /// late mark would last too long, and make replicas skip the next scheduled run.
+    /// late mark would last too long, and make the application skip the job's next scheduled run.
     pub ttl_ms: u64,
 }
 
@@ -129,9 +129,10 @@ impl Marking {
     /// Returns `true` if the driver may fill the nodes that have rejected the mark.
     ///
     /// Filling is allowed once a majority has stored the mark, or once a round is over in which a
-    /// majority has replied without showing that the lock was lost. Filling earlier could create a
-    /// majority of marks for a job whose keys are gone. The second case is needed if one of the
-    /// winner's nodes hangs: waiting for a majority of marks would then take too long.
+    /// majority has replied without showing that the lock was lost. A fill does not check for the
+    /// winner's token, so filling earlier could create a majority of marks for a job whose keys are
+    /// gone. The second case is needed if one of the winner's nodes hangs: waiting for a majority
+    /// of marks would then take too long.
     #[must_use]
     pub fn may_fill(&self, is_round_over: bool) -> bool {
         let has_majority = self.stored.union(self.rejected).len() >= self.quorum.majority();

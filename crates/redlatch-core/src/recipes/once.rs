@@ -1,17 +1,22 @@
-//! A replica skips a job only if a majority of the nodes shows that another replica has won it.
+//! Decides which of an application's *replicas* (its instances, not Redis replicas) runs a job.
+//!
+//! Each *run* of the job has its own lock, and the replica that gets that lock is the *winner*. The
+//! nodes remember a finished run for the duration `keep`. A replica skips a job only if a majority
+//! of the nodes shows that another replica has won it.
 //!
 //! An attempt acquires the run's lock with a short ttl, as a [claim]. The winner extends the claim
 //! to the [full ttl](lock_ttl) before it starts the job, and [marks](super::mark) the key when the
-//! job is done. So the keys of a failed attempt expire soon, even if its process is frozen before
-//! it can release them. A key shows a winner only if it has more time left than a claim can have.
+//! job is done. A failed attempt never gets the full ttl, so its keys expire soon, even if its
+//! process is frozen before it can release them. A key shows a winner only if it has more time left
+//! than a claim can have.
 //!
 //! A claim that cannot be extended is released, and counts as a failed attempt. After such a
 //! failure, a replica that uses HTTP continues only while it has spare requests in its budget.
 //!
 //! A claim lasts 5 s or half of `keep`, whichever is less. The full ttl is `recover_after`, by
-//! default `keep` plus the claim. If too few nodes still have the winner's token at the end, the
-//! lock was lost. During an outage, the winner's call returns after 5 s, and the client keeps
-//! trying to mark the job until the lock expires (25 s over HTTP).
+//! default `keep` plus the claim. If too few nodes still have the winner's token when the job ends,
+//! the lock was lost. If an outage delays the mark, the winner's call returns after 5 s, and the
+//! client keeps trying to mark the job until the lock expires (25 s over HTTP).
 //!
 //! A replica that finds no winner retries for 5 s beyond its wait, or 10 s if it has seen a claim,
 //! and at least as long as it would during an outage. Then the call fails. In a Cloudflare Worker,
@@ -344,8 +349,9 @@ impl Contest {
         self.evidence() != Evidence::Unclear
     }
 
-    /// Returns whether the replies so far show that the job is done, or `None` if further replies
-    /// could still show it.
+    /// Returns `Some(true)` if the replies so far show that the job is done, and `Some(false)` if
+    /// they show that it is running, free or blocked. Returns `None` if further replies could still
+    /// show that it is done.
     #[must_use]
     pub fn is_done(&self) -> Option<bool> {
         match self.evidence() {

@@ -33,8 +33,9 @@ use crate::time::nanos;
 
 pub const MAX_PERMITS: usize = permits::MAX_PERMITS;
 pub const PERMITS_OUT_OF_RANGE: Refusal = "a semaphore has 1 to 100 permits";
-/// The longest time for which the nodes remember the number of permits. They forget it sooner if
-/// their fence retention is shorter.
+/// The longest time for which the nodes remember the number of permits, which clients store there
+/// to detect that they disagree on it. The nodes forget it sooner if the fence retention is
+/// shorter.
 pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
 /// In native Rust and in Node.js, at most 4 × permits + 16 calls for a semaphore search
 /// concurrently. The rest queue in the client, or thousands of calls would spend their time
@@ -267,7 +268,8 @@ impl Search {
         self.waiting.note_failed_read(self.wait_nanos);
     }
 
-    /// Returns `true` if the final read is to find out whether an outage is over.
+    /// Returns `true` if the call has reached its final read while the nodes seem to be
+    /// unavailable. That read has to find out whether the outage is over.
     const fn ends_in_outage(&self) -> bool {
         self.is_ending && matches!(self.failure, Failure::Outage)
     }
@@ -310,7 +312,8 @@ impl Search {
             self.waiting.use_reserve();
         }
 
-        // One surviving node cannot show that an outage is over, so then read all nodes.
+        // If the wait ends during an outage, read all nodes. A single node may have stayed up
+        // throughout, so its reply would not show that a majority is back.
         let nodes = self.waiting.nodes_to_read(self.responsive, self.reads);
         let nodes = nodes.filter(|_| !self.ends_in_outage());
         self.read(delay.min(left), nodes.unwrap_or(self.quorum.nodes()))

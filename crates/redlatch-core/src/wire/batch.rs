@@ -5,6 +5,9 @@
 //! one letter for each command's kind, and the variable arguments of all commands. Its keys can be
 //! in different cluster slots, so only a standalone server may get a batch.
 //!
+//! The batch script handles only the usual cases. In any other case it skips the command, and the
+//! client resends that command alone.
+//!
 //! A batch with one key and no command is a *shard check*. It returns the `run_id` of the server
 //! that has this key, if that server is standalone. If two keys return different ids, the node is
 //! really a proxy in front of several shards.
@@ -144,8 +147,9 @@ pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<
     }))
 }
 
-/// Decodes the integer that a batch has returned for `op`. Returns `None` if the node has not run
-/// the command, which then has to be sent alone.
+/// Decodes the integer that a batch has returned for `op`. Returns the reply that `op` would have
+/// got outside a batch, or `None` if the node has not run the command, which then has to be sent
+/// alone.
 ///
 /// For a rejected acquire, the batch returns the same array as outside a batch, instead of an
 /// integer. Decode that array like the reply to a single command.

@@ -71,8 +71,9 @@ impl ScriptCall {
     #[doc(hidden)]
     pub const PROBE: [&str; 3] = ["EVALSHA", RELEASE.sha1, "0"];
 
-    /// Takes the `error` with which a node has replied to [`PROBE`](Self::PROBE). Returns `HASH` if
-    /// the error shows that the node has the current scripts, and otherwise `self`.
+    /// Takes the `error` with which a node has replied to [`PROBE`](Self::PROBE). An error from
+    /// inside the script shows that the node has the current scripts, so in that case this returns
+    /// `HASH`. Otherwise it returns `self`.
     #[doc(hidden)]
     #[must_use]
     pub fn after_probe(self, error: &[u8]) -> Self {

@@ -22,7 +22,8 @@
 //! - `time` is the node's wall clock: see [`node_time`].
 //! - `had_token` is 1 if the node had this token already, and otherwise 0.
 //! - `holder` is the digest of the holder's list of nodes (R20), or 0.
-//! - `standing` is the number of waiters ahead, or `TURN`, or `JOIN`.
+//! - `standing` is the number of waiters ahead, or `TURN` if the poller may acquire now, or `JOIN`
+//!   if it has to join the queue again.
 //!
 //! Without a script, the reply comes from a plain command:
 //!
@@ -124,7 +125,8 @@ impl Dialect {
                 (None, had_token != 0)
             }
             // Assume that the key may have had our token if the reply does not say. That applies to
-            // the scripts of earlier Redlatch releases, and to a rejected `SET NX`.
+            // the scripts of earlier Redlatch releases, and to a rejected `SET NX`, which fails on
+            // our own token as on any other.
             (Op::Acquire { .. }, Array(&[Int(ACCEPTED), ..]) | Nil) => (None, true),
             (_, _) => (None, false),
         };

@@ -63,8 +63,8 @@ impl<'a> Wire<'a> {
     /// Three kinds of lock cannot queue:
     ///
     /// - A lock on several keys. A notification for one key is useless while another key is locked.
-    /// - A lock in the plain dialect. `SET … NX` fails even on a key that is reserved for the
-    ///   caller.
+    /// - A lock in the plain dialect. A node hands the lock over by reserving its key for the next
+    ///   waiter, but `SET … NX` fails even on a key that is reserved for the caller.
     /// - A lock whose name can have no queue key in its slot. Such a name has a `}` but no hash
     ///   tag, or is only a hash tag: `{b}` would share the queue of `b`.
     #[must_use]
@@ -275,8 +275,8 @@ impl<'a> Wire<'a> {
                 w.all(&[b"NX", b"PX"]);
                 w.number(ttl.millis());
             }
-            // R10: PX overwrites the expiry, but cannot shorten it: in this dialect, all extensions
-            // of a lock have the same ttl.
+            // R10: an extension must never shorten the key's life. PX overwrites the expiry, but
+            // that is safe here: in this dialect, all extensions of a lock have the same ttl.
             (Op::Extend { token, ttl }, Compare::Delex | Compare::Delifeq) => {
                 w.all(&[b"SET", key]);
                 w.token(&token);
@@ -321,8 +321,9 @@ impl<'a> Wire<'a> {
         self.encode_read(!is_plain, true, form, buffer)
     }
 
-    /// Like [`encode_inspect`](Self::encode_inspect), but the plain dialect also gets the token in
-    /// the reply, if it uses [`Compare::Script`].
+    /// Like [`encode_inspect`](Self::encode_inspect), except in the plain dialect with
+    /// [`Compare::Script`]. Scripts are allowed there, so this sends the inspect script instead of
+    /// `PTTL`, and the reply includes the token.
     ///
     /// The reply includes the fence only if `wants_fence` is set, so unfenced users need no ACL
     /// permission for the fence key.
@@ -416,7 +417,10 @@ pub fn encode_declare_fresh<'a>(
 }
 
 /// Returns the waiter's arrival time if it listens for notifications, and `None` for any other
-/// waiter. The scripts of earlier Redlatch releases can queue only listeners.
+/// waiter.
+///
+/// The release command has this time as a separate argument, because the scripts of earlier
+/// Redlatch releases ignore the argument that `Writer::wait` writes. They can queue only listeners.
 fn listens_since(position: QueuePosition) -> Option<u64> {
     matches!(position.waiting(), None | Some(Waiting::Listens(_))).then_some(position.as_millis())
 }

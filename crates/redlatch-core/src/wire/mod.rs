@@ -9,6 +9,9 @@
 //!
 //! # The members of a queue
 //!
+//! A lock's queue is a sorted set. The multiples of 10^15 give each kind of member its own range of
+//! scores. `NONCE` identifies a waiting call, and `CLIENT` its client.
+//!
 //! Times are in ms since 1970. A waiter's *time of arrival* is when it began to wait. Readers add
 //! 0.5 to that time, so that scripts can tell them from writers.
 //!

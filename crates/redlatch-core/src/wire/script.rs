@@ -42,11 +42,13 @@ macro_rules! released {
 //   a float as a string, which the client would not understand (dragonflydb/dragonfly#2672).
 // - `now + 1` in `shared.lua`: Valkey 8.0 does not keep a key whose `PXAT` has been reached
 //   (`checkAlreadyExpired` in `t_string.c`), so the readers' key would vanish within the script.
-// - `tonumber` around the fence of readers: in arithmetic, gopher-lua reads a string with a leading
-//   zero as octal (its `parseNumber`), which would give a wrong fence.
-// - The trial `PUBLISH` in `parts/join.lua`: `PUBSUB NUMSUB` counts only the subscribers of one
-//   server (`pubsub.c` of Redis 7.0.15), and a user may lack the ACL permission to publish. Such a
-//   waiter would lose its turn, so it becomes a poller.
+// - `tonumber` around the fence of readers: that fence is stored with a leading zero, which marks
+//   it as the readers'. In arithmetic, gopher-lua reads such a string as octal (its `parseNumber`),
+//   which would give a wrong fence.
+// - The trial `PUBLISH` in `parts/join.lua`: a listener that the script cannot notify would lose
+//   its turn, so it is queued as a poller. This happens if its user lacks the ACL permission to
+//   publish, or if it has subscribed on another server of a cluster: `PUBSUB NUMSUB` counts only
+//   the subscribers of one server (`pubsub.c` of Redis 7.0.15).
 
 /// Takes the key for a token and raises its fence number.
 pub const ACQUIRE: Script = script!("acquire.lua", "2f3eb6cb720d190eb7273fdad7f9d520e742c134");

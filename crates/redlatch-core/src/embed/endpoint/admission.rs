@@ -1,5 +1,8 @@
 //! Admission control: decides when an acquire may send its attempts. [`crate::load`] has the rules.
 //!
+//! An attempt needs a *slot* in the endpoint's *window*, which limits how many attempts are in
+//! flight. Calls that wait for a slot queue in one of two *lanes*:
+//!
 //! ```text
 //!             ┌──────────────────────────▶ lane of first attempts ──▶ attempt ──▶ outcome
 //!   acquire ──┤                                                        ▲   │
@@ -311,7 +314,8 @@ impl Endpoint {
             let error = self.error_of(first, first, Cause::Contended { retry_after: None });
             self.refuse(lock, error);
         } else {
-            // There is no evidence that the lock is held, so the call makes one attempt itself.
+            // The call's wait is over, but no earlier waiter's attempt shows that the lock is held.
+            // So the call makes one attempt itself, instead of failing as contended.
             local_queues.leave(key, lock);
             self.move_before_window(lock);
         }

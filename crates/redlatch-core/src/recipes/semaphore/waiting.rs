@@ -15,8 +15,9 @@ const SHORT_WAIT_NANOS: u64 = 30_000 * MILLI;
 /// The cap on the backoff between reads, if the application has raised the request budget. With a
 /// longer backoff, a free permit could stay unused for long.
 const MAX_BACKOFF_NANOS: u64 = 1_000 * MILLI;
-/// How many reads a call must make before it may leave its first and its second queue. It stays
-/// longer in the second queue, so that it still gets a turn if all holders run long jobs.
+/// A call waits in two queues, and leaves a queue that does not move. This is how many reads it
+/// must make before it may leave the first and the second. It stays longer in the second queue, so
+/// that it still gets a turn if all holders run long jobs.
 const READS_BEFORE_LEAVING: [u32; 2] = [2, 8];
 
 #[derive(Clone, Debug)]
@@ -65,8 +66,9 @@ impl Waiting {
 
         // A round is one request to each node. Reserve two rounds for the first attempt, one
         // request for the final read, and three rounds for winning: the acquire, the release, and a
-        // seal or a second release. Without pipelines, reserve one more round to check that the
-        // nodes agree on the number of permits.
+        // seal or a second release. Without pipelines, the check that all clients use the same
+        // number of permits cannot share a request with other commands, so reserve one more round
+        // for it.
         let round = quorum.nodes().len() as u32;
         let reserved = 1 + round * if link == Link::Pipelines { 5 } else { 6 };
         let usual = MAX_REQUESTS.saturating_sub(reserved).max(3 * round);
