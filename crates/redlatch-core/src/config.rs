@@ -31,7 +31,8 @@ pub struct Config {
     node_timeout_nanos: u64,
     min_validity_nanos: u64,
     /// Extra time that an extension adds to the keys' ttl on the nodes. It does not count towards
-    /// the lease's validity.
+    /// the lease's validity. It is 0 except for the lock of a job that runs once: see
+    /// `recipes::once::winner` for the reason.
     surplus_ms: u32,
     is_shared: bool,
 }

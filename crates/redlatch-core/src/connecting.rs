@@ -29,26 +29,29 @@ pub const WORKER_TLS: &str = "a Worker trusts only a public authority's certific
 pub const WORKER_CLUSTER: &str =
     "a Worker cannot use a Redis Cluster; use one server, or a proxy in front of the cluster";
 /// A Cloudflare Worker closes a connection that is idle for this long, so that a Durable Object can
-/// sleep. A waiter's pauses are shorter, so it keeps its connection.
+/// sleep. The delays between a waiter's commands are shorter than this, so a waiter keeps its
+/// connection.
 // An open TCP socket keeps a Durable Object from being evicted. See "Outbound connections keep
 // Durable Objects alive" in Cloudflare's changelog of June 19, 2026.
 pub const WORKER_IDLE: Duration = Duration::from_secs(6);
 /// A Cloudflare Worker's idle timeout for a connection that still has a renewal or a release to
 /// send.
 pub const WORKER_HELD_IDLE: Duration = Duration::from_secs(60);
-/// How many recent invocations of a Cloudflare Worker are probed to find the running one, and with
-/// it the connections that it may use. Each of them adds about 20 µs to the first command of
-/// another invocation.
+/// An invocation of a Cloudflare Worker may use only its own connections. To find them, the client
+/// probes recent invocations for the one that is running, up to this many. Each probed invocation
+/// adds about 20 µs to the first command of another invocation.
 pub const WORKER_INVOCATIONS: usize = 64;
 /// The bounds of the exponential backoff for a Cloudflare Worker's reconnects. Each connection may
-/// count as a subrequest, so an invocation backs off from its second failed connection on.
+/// count towards Cloudflare's limit on subrequests, so an invocation backs off from its second
+/// failed connection on.
 pub const WORKER_MIN_PAUSE: Duration = Duration::from_millis(100);
 pub const WORKER_MAX_PAUSE: Duration = Duration::from_secs(2);
 /// How long a Cloudflare Worker's handshakes with a distant server are assumed to take. A command's
 /// timeout counts as short if it is less than this.
 pub const WORKER_HANDSHAKES: Duration = Duration::from_secs(1);
-/// The timeout of a recipe's last reads in an outage. A Worker recognizes the end of a wait by a
-/// timeout below [`WORKER_HANDSHAKES`], and then cuts its reconnect backoff short.
+/// The timeout of a recipe's last reads in an outage. It is below [`WORKER_HANDSHAKES`] on purpose:
+/// a Worker takes such a short timeout as a sign that the wait is ending, and cuts its reconnect
+/// backoff short. Otherwise the read could fail although the node has recovered.
 pub(crate) const LAST_READ_TIMEOUT: Duration = Duration::from_millis(900);
 pub const WORKER_SHORT_TIMEOUT: &str =
     "if the server is far away, raise the node timeout, which is a third of a short ttl";

@@ -13,8 +13,8 @@ pub const RECORD_TEXT: &str = "a value that is no lock at all";
 pub const FOREIGN_HOLDER: &str = "another library, or by the application's data";
 pub const RECORD_HOLDER: &str =
     "a key that never expires, such as the application's data (give locks a key prefix)";
-/// The reason for [`Cause::Quarantined`](crate::Cause::Quarantined). A client cannot tell a new
-/// node from one that was restarted or flushed.
+/// The reason for [`Cause::Quarantined`](crate::Cause::Quarantined). The text also names new nodes,
+/// because a client cannot tell a new node from one that was restarted or flushed.
 pub const QUARANTINE_TEXT: &str =
     "the restart guard quarantines nodes that are new or may have lost data";
 /// The message for an attempt that had no quorum in time, although enough nodes have replied.
@@ -182,8 +182,8 @@ impl Replacement {
     }
 }
 
-/// Returns `true` if an attempt can have missed its quorum only because replies were late. That is
-/// the case if no node has failed, or if a majority has accepted by now.
+/// Returns `true` if late replies are the only possible reason why an attempt missed its quorum.
+/// That is the case if no node has failed, or if a majority has accepted by now.
 ///
 /// Each argument is a number of nodes.
 #[must_use]

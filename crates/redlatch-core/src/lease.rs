@@ -60,7 +60,8 @@ impl Token {
         if self.is_shared() { Self::READERS } else { self }
     }
 
-    /// Creates the token with which an operator revokes a lock. No attempt has its attempt number.
+    /// Creates the token with which an operator revokes a lock. Its attempt number is a reserved
+    /// value, so it never equals the token of a real attempt.
     #[must_use]
     pub const fn revoking(nonce: [u8; 16]) -> Self {
         Self { nonce, attempt: Self::REVOKED }
@@ -302,8 +303,9 @@ impl Ttl {
 
     /// The longest time to live, 100 years. It is bounded because instants are 64-bit nanoseconds.
     pub const LIMIT: Self = Self(36_525 * Self::MAX.0);
-    /// A ttl of 24 h. Despite its name, this is not the [limit](Self::LIMIT): programs use this
-    /// value as a ttl and as a restart guard.
+    /// A ttl of 24 h. Despite its name, this is not the [limit](Self::LIMIT). It was the limit in
+    /// earlier versions, and keeps its value because existing programs use it as a ttl and as a
+    /// restart guard.
     pub const MAX: Self = Self(24 * 60 * 60 * 1000);
 
     /// Creates a time to live of `duration`.

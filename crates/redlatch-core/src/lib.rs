@@ -115,9 +115,10 @@
 //! 3. Each message is a nonce in hexadecimal digits. Pass it to [`Session::handle_notification`] of
 //!    the lock that was acquired with it, with the node that it came from.
 //!
-//! If a listening client misses its reservation, the node drops that client's waiters, up to 100 at
-//! a time. So a crashed client delays the others only once. The node also drops a poller that
-//! misses its turn. Live waiters join again.
+//! When the lock is released, each node reserves the key for its first waiter, for 500 ms. If a
+//! listening client misses its reservation, the node drops that client's waiters, up to 100 at a
+//! time. So a crashed client delays the others only once. The node also drops a poller that misses
+//! its turn. Live waiters join again.
 //!
 //! A client that has waited longer can take over a poller's reservation.
 //!
@@ -147,7 +148,8 @@
 //! An acquire that arrives after its release keeps its key for one ttl, unless its reply reaches
 //! the session (R6). So if an acquire is in flight on an unresponsive connection, send its release
 //! on that connection too, or wait for the late reply. If redis-rs has dropped that reply after its
-//! own timeout, the reply to a later command on that connection can stand in for it. A late key can
+//! own timeout, the reply to a later command on that connection can stand in for it: Redis runs a
+//! connection's commands in order, so the acquire is no longer in flight by then. A late key can
 //! still stay for one ttl in these cases:
 //!
 //! - Over REST, a request stalls for longer than the node timeout. Its release cannot follow it on

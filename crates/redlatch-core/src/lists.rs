@@ -1,12 +1,12 @@
-//! The node lists that clients register on their nodes, for the doctor and for diagnostics.
+//! The node lists that clients register on their nodes, for `redlatch doctor` and for diagnostics.
 //!
 //! A driver [queries](Comparison::encode) all nodes for their ids and
 //! [evaluates](Comparison::judge) the replies. A second round then registers its list. [`Schedule`]
 //! decides when to do this.
 //!
-//! A registered list must not refuse or delay a lock, because a conflict may be a false alarm. A
-//! client cannot tell "two of my three servers restarted empty" from "two of my three servers are
-//! not the ones that other clients use".
+//! A conflict with a registered list must not make a driver refuse or delay a lock, because it may
+//! be a false alarm. A client cannot tell "two of my three servers restarted empty" from "two of my
+//! three servers are not the ones that other clients use".
 
 use core::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::wire::{LISTS, fingerprint};
 /// How long a driver waits for a majority to reply.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the driver then waits for the other nodes. One of them may be the only node that two
-/// lists share.
+/// lists share, and so the only one of our nodes on which the other list is registered.
 pub const GRACE: Duration = Duration::from_millis(200);
 
 /// How long a list stays registered after its client's last lock ends: at most `MARGIN.0`, and at

@@ -103,8 +103,9 @@ pub const MAX_PIPELINE: usize = 64;
 /// The maximum number of pipeline requests in flight to one node, unless a full pipeline is
 /// waiting: see `MAX_FULL_REQUESTS`.
 ///
-/// With a limit of one, a lost request would block all commands, and a slow node would not get its
-/// release before an edge runtime freezes the client.
+/// With a limit of one, a lost request would block all commands. A release would also have to wait
+/// for the response to the previous request. If the node is slow, an edge runtime could freeze the
+/// client before the release is sent.
 pub const MAX_OPEN_REQUESTS: usize = 2;
 /// A command may wait for an in-flight request to finish before it is sent. It does so only if its
 /// timeout leaves room for this many round trips, at the node's latest round-trip time.
@@ -123,6 +124,7 @@ pub const MAX_FULL_REQUESTS: usize = 32;
 pub const NO_PIPELINE_STATUSES: [u16; 5] = [400, 403, 404, 405, 501];
 /// How long a proxy without pipeline support is sent single commands.
 pub const PIPELINE_PAUSE: Duration = Duration::from_secs(60);
-/// For how many busy invocations of a Cloudflare Worker a client keeps separate queues. Beyond
-/// that, it forgets the least recently used queue.
+/// In a Cloudflare Worker, a client keeps a separate queue for each busy invocation, because an
+/// invocation that ends with work in flight would block a shared queue. This is the maximum number
+/// of such queues. Beyond that, the client forgets the least recently used queue.
 pub const MAX_INVOCATIONS: usize = 8;

@@ -14,8 +14,9 @@ use crate::wire::fingerprint;
 /// client's list, and a rejection reports the holder's digest. An attempt fails, even with a
 /// majority, if one node has the key of a client whose majorities may be disjoint from ours.
 ///
-/// This check is best-effort. It misses a holder that has no key on a shared node, a shared node
-/// that replies late when two clients first contend, and readers.
+/// This check is best-effort. It misses the other list in three cases: the holder has no key on any
+/// node that both lists share, the shared node replies late when the two clients first contend, or
+/// the holder is a reader.
 ///
 /// A driver keeps one `NodeList` for all its locks, and passes it to [`Session::acquire_on`] and
 /// [`Session::handle_answer`].
@@ -36,8 +37,9 @@ pub struct NodeList {
     has_warned: bool,
     servers: Servers,
     /// The offsets of the nodes' wall clocks from this client's monotonic clock. Queue positions
-    /// use the median of the nodes' clocks. The offsets are kept across calls, so all clients use
-    /// that median even if only some nodes have replied to a waiter.
+    /// use the median of the nodes' clocks. The offsets are kept across calls, so all clients
+    /// compute the median over the same nodes, even if only some nodes have replied to a waiter's
+    /// current acquire.
     pub(crate) clock: NodeClock,
 }
 

@@ -26,8 +26,8 @@ pub enum Waiting {
     /// The client has subscribed. The node treats it as a poller if notifications cannot reach it.
     Listens(u16),
     Polls(u16),
-    /// The client waits without joining the queue, for example because its lock has several keys.
-    /// It still keeps new readers out.
+    /// The client waits without joining the queue, for example because its lock has several keys. A
+    /// writer that waits in this way still keeps new readers out.
     Outside(u16),
     /// The client only queries its status in the queue. This release deletes nothing.
     Peeks,
@@ -78,7 +78,8 @@ impl QueuePosition {
         Self { waiting: Some(waiting), ..self }
     }
 
-    /// Returns the waiting mode, or `None` for a listener that cannot fall back to polling.
+    /// Returns the waiting mode that was set with `of`. If it is `None`, the client waits as a
+    /// listener that cannot fall back to polling.
     #[doc(hidden)]
     #[must_use]
     pub const fn waiting(self) -> Option<Waiting> {

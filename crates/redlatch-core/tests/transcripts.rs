@@ -99,7 +99,8 @@ fn each_phase_has_its_stories() {
     }
 }
 
-/// Canaries: the player must detect a wrong transcript.
+/// Checks that the comparison can fail: a transcript with a wrong, missing or extra line must
+/// differ from its replay by `play`.
 #[test]
 fn a_wrong_transcript_is_found() {
     let story = "config nodes=1 ttl=1000\n> 0 acquire\n";

@@ -81,7 +81,8 @@ fn it_matters_how_many_said_what_and_not_who() {
     }
 }
 
-/// Tries all pairs of majorities.
+/// Checks `Quorum::meets` by brute force: for two lists of nodes, written as bit sets, it tests
+/// whether every majority of one list overlaps every majority of the other.
 #[test]
 fn majorities_of_two_lists_meet_if_the_lists_have_enough_nodes_in_common() {
     let majorities = |nodes: u32| {
@@ -125,7 +126,8 @@ fn unknown_is_not_a_vote() {
     }
 }
 
-/// A canary: a checker that counts unknown as pending must disagree with the verdict somewhere.
+/// Checks that comparing with `slow_verdict` can detect a mistake. If it is given unknown votes as
+/// pending, its result must differ from that of `Quorum::verdict`.
 #[test]
 fn the_slow_version_can_tell_a_wrong_verdict() {
     let said = [Vote::Accepted, Vote::Unknown, Vote::Unknown];

@@ -124,7 +124,7 @@ pub struct Policy {
 struct Outage {
     began_at: Instant,
     /// When the outage counts as confirmed, unless a reply arrives first. One failure proves
-    /// nothing, because a stalled process misses all its deadlines.
+    /// nothing: if the client's process stalls, its attempts time out even though the nodes are up.
     confirmed_at: Instant,
     /// One node timeout after the latest failure. From then on, that failure is too old to show
     /// that the nodes are still down, and `on_idle` ends the outage.
@@ -412,8 +412,9 @@ impl Policy {
         // The target is the base latency plus an allowed queueing delay. That delay is at most a
         // quarter of `timeout - base`. The rest stays in reserve, because the window's size
         // overshoots for a round trip. A third would be too much: on a link with 300 ms of latency,
-        // proposed fences would arrive so late that the nodes replace them, and each fence would
-        // need a seal.
+        // proposed fences would arrive too late. A proposal is a wall-clock time, and a node
+        // replaces it if it is too far from the node's own clock. The nodes would then disagree, so
+        // each fence would need a seal.
         let reserve_limit = timeout.saturating_sub(base) / 4;
         base.saturating_add((timeout / 8).max(base / 2).min(reserve_limit))
     }
@@ -449,10 +450,11 @@ impl Link {
 /// Returns how long newer calls may overtake a queued call with this `wait`: three quarters of the
 /// wait, so that the rest remains for the call's attempts.
 ///
-/// `wait` is first clamped to between 10 s and 40 s. Without the lower bound, calls with a short
-/// wait would soon forbid all overtaking, and the queue would stay FIFO although callers have
-/// deadlines. The upper bound is needed because only the oldest call of each lane is checked: a
-/// long limit there would hide the shorter limits of the calls behind it.
+/// `wait` is first clamped to between 10 s and 40 s. All overtaking stops once one queued call has
+/// reached its limit. So without the lower bound, calls with a short wait would soon stop it, and
+/// the queue would stay FIFO although callers have deadlines. The upper bound is needed because
+/// only the oldest call of each lane is checked: a long limit there would hide the shorter limits
+/// of the calls behind it.
 #[must_use]
 pub fn max_overtaken(wait: Duration) -> Duration {
     const SECOND: u64 = 1_000_000_000;

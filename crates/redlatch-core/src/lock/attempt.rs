@@ -10,7 +10,8 @@ use crate::lease::{Fence, Proposal, Token, sort};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict, Vote};
 use crate::time::{Instant, nanos};
 
-/// One round of acquire commands to all nodes, followed by seals if their fences differ.
+/// One round of acquire commands to all nodes, followed by seals if the nodes report different
+/// fences. A *seal* is a command that raises a node's fence to the largest reported one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Attempt {
     token: Token,

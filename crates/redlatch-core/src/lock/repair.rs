@@ -13,10 +13,10 @@
 //! ```
 //!
 //! A repaired node does not vote immediately, because its reply to the repair proves too little. A
-//! delayed repair can land after another client has held the lock, and a replayed repair does not
-//! extend the key. So the node stays on probation until a majority of other nodes accepts a later
-//! extension. The nodes of that majority have had the token throughout, which shows that no other
-//! client has held the lock.
+//! delayed repair can land after another client has held the lock. And a replayed repair finds its
+//! token already in the key, so the node accepts it without extending the key. So the node stays on
+//! probation until a majority of other nodes accepts a later extension. The nodes of that majority
+//! have had the token throughout, which shows that no other client has held the lock.
 
 use crate::command::{CommandId, Kind, Reply};
 use crate::quorum::{NodeId, NodeSet};

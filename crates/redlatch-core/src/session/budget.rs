@@ -67,7 +67,7 @@ impl Budget {
     }
 
     /// Returns how many commands remain after setting aside one attempt, which takes up to three
-    /// for each node. Returns `None` if there is no limit.
+    /// for each node: an acquire, a seal and a release. Returns `None` if there is no limit.
     pub(crate) fn spare(&self, nodes: usize) -> Option<u32> {
         if self.max == u32::MAX {
             return None;
@@ -83,7 +83,8 @@ impl Budget {
     /// `cause` is why the previous attempt failed.
     pub(crate) const fn has_room_for_attempt(&self, nodes: usize, cause: Cause) -> bool {
         // In an outage, refused connections fail each attempt before the surviving nodes accept it.
-        // Their late releases must not use up the attempts that cover the end of the wait.
+        // Each of those late acceptances costs an extra release (R6). Do not count these releases,
+        // or the budget would run out of attempts before the wait ends.
         let exempt = if matches!(cause, Cause::NoQuorum) { self.late } else { 0 };
         self.used.saturating_sub(exempt).saturating_add(3 * nodes as u32) <= self.max
     }

@@ -25,7 +25,8 @@ use crate::time::{Instant, nanos};
 /// release, and the long one after the release's result was reported.
 const AWAITED_INTERVAL_NANOS: u64 = 50_000_000;
 const BACKGROUND_INTERVAL_NANOS: u64 = 1_000_000_000;
-/// The overtime that an unavailable node gets, in case it comes back just before its timeout.
+/// The overtime that an unavailable node gets. If the node comes back just before the release times
+/// out, it still needs time to accept a connection and reply.
 const RETURN_OVERTIME: Duration = Duration::from_secs(1);
 
 /// A retry of a release that is needed to free a majority. See [`Session::reminder`].
@@ -44,8 +45,9 @@ pub enum Execution {
     /// The command was never written, or the node replied to every copy of it with a
     /// [transient error](crate::wire::is_passing).
     NotRun,
-    /// The command may have reached the node. Choose this if in doubt: a wrong `NotRun` can make a
-    /// release [report a loss](Session::was_lost_before_release) because of its own deletion.
+    /// The command may have reached the node. Choose this if in doubt. If a release has deleted the
+    /// key but is reported as `NotRun`, its retry finds no key, and the session may wrongly
+    /// [report a loss](Session::was_lost_before_release).
     MayHaveRun,
 }
 

@@ -94,8 +94,9 @@ impl<E> Responses<E> {
         self.next = Some((question, due));
     }
 
-    /// Discards the question from the latest `expect`, because the event for the current question
-    /// has not been reported yet.
+    /// Cancels the switch to the next question, which `expect` has prepared. Call this when the
+    /// event for the current question is withheld, so that the recorded responses can still explain
+    /// that event when it is reported.
     pub(crate) const fn keep_question(&mut self) {
         self.next = None;
     }

@@ -88,8 +88,9 @@ fn a_second_acquire_does_not_repeat_the_tokens_of_the_first() {
     assert_eq!(second, token(2));
 }
 
-/// R3: the attempt number is part of the token. So a later attempt's release deletes the first
-/// attempt's keys, but the first attempt's release does not delete a later attempt's keys.
+/// R3: the attempt number is part of the token, and a release deletes a key with the same nonce and
+/// an equal or lower number. So a later attempt's release deletes the first attempt's keys, but the
+/// first attempt's release does not delete a later attempt's keys.
 #[test]
 fn attempts_are_numbered_upwards() {
     assert_eq!(token(7).attempt(), 7);

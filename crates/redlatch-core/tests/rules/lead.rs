@@ -1,4 +1,4 @@
-//! Failures that end a candidacy.
+//! Leader election: the failures after which a candidate stops trying to become the leader.
 
 use redlatch_core::recipes::lead::Candidacy;
 use redlatch_core::recipes::{Failure, is_suspension};

@@ -147,8 +147,8 @@ fn a_waiter_queues_only_where_it_is_notified() {
     assert_eq!(queues.collect::<Vec<_>>(), ["leave", "queue", "leave"]);
 }
 
-/// R18: when the driver has subscribed to a majority, the lock retries immediately in order to join
-/// the queues.
+/// R18: when the driver has subscribed to a majority, the lock retries immediately, because it
+/// joins the queues only with the releases that follow a failed attempt.
 #[test]
 fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     let mut rig = queuing(3, attempts(9));
@@ -234,7 +234,7 @@ fn calls_that_follow_refusals_begin_the_next_attempt_at_once() {
 }
 
 /// R18: a notification from a node that accepted, or has not replied, does not show that the node
-/// reserves the key now.
+/// reserves the key now. The attempt may have used up that reservation.
 #[test]
 fn calls_of_nodes_that_have_not_rejected_count_for_nothing() {
     let mut rig = acquiring(5, attempts(9));
@@ -389,7 +389,8 @@ fn a_place_that_is_confirmed_too_late_is_left_all_the_same() {
 }
 
 /// R18, R6: one release joins the queue and a later one leaves it. The node may have run them in
-/// either order, regardless of the order of its replies.
+/// either order, regardless of the order of its replies. So if the node confirms the join after the
+/// wait has ended, the lock sends the leaving release again.
 #[test]
 fn a_place_that_is_confirmed_after_its_waiter_has_left_is_left_again() {
     let endings: [(&str, Step); 4] = [
@@ -422,7 +423,8 @@ fn a_place_that_is_confirmed_after_its_waiter_has_left_is_left_again() {
     }
 }
 
-/// R18, R6: a late acceptance does not requeue a waiter that has left.
+/// R18, R6: a late acceptance causes one more release. That release has the queue position only
+/// while the lock still waits, so it does not requeue a waiter that has left.
 #[test]
 fn a_late_release_queues_as_its_waiter_does() {
     let mut rig = waiting(3);

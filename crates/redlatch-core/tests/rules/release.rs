@@ -156,7 +156,8 @@ fn a_late_confirmation_counts() {
     assert!(rig.lock.is_idle());
 }
 
-/// R12: a busy driver may deliver a reply before it handles the timer.
+/// R12: a busy driver may deliver a reply before it handles a timer that is already due. The reply
+/// must still count towards confirming the release.
 #[test]
 fn an_answer_that_completes_the_majority_confirms_although_the_timer_is_due() {
     let mut rig = releasing(config(3), 0);

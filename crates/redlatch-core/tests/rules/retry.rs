@@ -36,7 +36,7 @@ fn attempts_bound_the_retries() {
     }
 }
 
-/// R13: a count of one is the same as `Retry::never`, which is also the default.
+/// R13: a limit of one attempt is the same as `Retry::never`, which is also the default.
 #[test]
 fn a_configuration_has_one_attempt_or_the_policy_that_it_was_given() {
     assert_eq!([config(3).retry(), attempts(1)], [Retry::never(); 2]);

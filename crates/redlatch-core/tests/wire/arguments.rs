@@ -105,7 +105,8 @@ fn a_release_says_how_its_client_waits() {
         let op = Op::Release { token: TOKEN, position };
         let expected = format!("EVALSHA {script} 2 r redlatch:queue:{{r}} TOKEN {arguments}");
         assert_eq!(encoded(&[b"r"], Dialect::SCRIPTS, &op, Form::Sha1), expected);
-        // This name has no queue.
+        // This name has no queue: because of its stray `}`, no hash tag can put a queue key into
+        // its cluster slot.
         let plain = encoded(&[b"a}b"], Dialect::SCRIPTS, &op, Form::Sha1);
         assert_eq!(plain, "EVALSHA RELEASE 1 a}b TOKEN 1");
     }
@@ -176,8 +177,9 @@ fn the_plain_dialect_uses_the_best_command_there_is() {
     }
 }
 
-/// R18: a waiter has to poll instead of queuing in two cases. In the plain dialect, its own
-/// reservation would block it. With several keys, only some of them would be reserved for it.
+/// R18: a waiter has to poll instead of queuing in two cases. A reservation is stored in the lock
+/// key, so in the plain dialect the waiter's own reservation would make its `SET NX` fail. With
+/// several keys, only some of them would be reserved for it.
 #[test]
 fn waiters_of_one_key_with_scripts_can_queue_and_no_others() {
     for names in [&[b"r".as_slice()][..], &[b"{o}:a"], &[b"{"]] {
@@ -271,7 +273,8 @@ fn declaring_a_node_fresh_names_the_marker() {
     assert_eq!(declare(b"shop:", Form::Text), "EVAL DECLARE_FRESH 1 redlatch:run_id:shop:");
 }
 
-/// R16: applications with different longest ttls do not end each other's quarantine.
+/// R16: the restart guard's keys include the application's name. So an application with short ttls
+/// cannot end the quarantine that an application with longer ttls relies on.
 #[test]
 fn each_application_has_its_own_restart_guard() {
     let wire = wire(&[b"shop:r"], GUARDED).of_application(b"shop:");
@@ -315,7 +318,7 @@ fn a_buffer_that_is_too_small_is_an_error_at_every_length() {
     assert!(WireError::BufferTooSmall.to_string().contains("buffer_len"));
 }
 
-/// The longest names, the largest numbers, and everything switched on.
+/// Encodes each operation with the longest names, the largest numbers, and the restart guard.
 #[test]
 fn buffer_len_is_enough_for_the_largest_command() {
     let names: Vec<Vec<u8>> = (0..Keys::MAX)
