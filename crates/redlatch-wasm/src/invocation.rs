@@ -35,7 +35,8 @@ const TICK_STEPS: usize = 8;
 /// A function that returns `true` only when called in the invocation that created it.
 pub(crate) type Mark = Box<dyn Fn() -> bool>;
 
-/// Keeps a separate queue for each invocation, for as long as the invocation uses it.
+/// Keeps a separate queue, such as a `Window` or a `Pipeline`, for each invocation, for as long as
+/// the invocation uses it.
 pub(crate) struct PerInvocation<T> {
     /// Most recently used first.
     entries: RefCell<Vec<(Mark, Weak<T>)>>,
@@ -149,7 +150,8 @@ impl Hint {
 pub(crate) fn has_isolated_requests() -> bool {
     let has = |name: &str| Reflect::has(&js_sys::global(), &name.into()).unwrap_or_default();
 
-    // Supabase defines `EdgeRuntime` as Vercel does, but has the clock and timers of Deno. See
+    // `WebSocketPair` identifies Cloudflare Workers, and `EdgeRuntime` identifies Vercel. Exclude
+    // Supabase, which defines `EdgeRuntime` too, but has the clock and timers of Deno. See
     // `bootstrap.js` and `namespaces.js` in `ext/runtime/js` of supabase/edge-runtime.
     has("WebSocketPair") || (has("EdgeRuntime") && !has("Deno"))
 }

@@ -63,7 +63,8 @@ fn a_lock_that_is_not_renewed_is_lost_before_its_keys_expire() {
     });
 }
 
-/// After a panic on wasm, timers fire although the work has not returned from its poll.
+/// After a panic on wasm, timers fire although the work has not returned from its poll. The test
+/// imitates that by calling `World::pass`, which fires the timers, from inside the work.
 #[test]
 fn the_lock_of_work_that_has_panicked_is_neither_renewed_nor_released() {
     let world = World::of(3);

@@ -500,7 +500,8 @@ impl Drop for Forbidden {
     }
 }
 
-/// A Worker's garbage collector drops the guard of an evicted Durable Object.
+/// A Worker's garbage collector drops the guard of an evicted Durable Object. That happens outside
+/// any request, where timers and I/O throw. `Forbidden` imitates this.
 #[wasm_bindgen_test]
 async fn a_guard_that_is_dropped_outside_a_request_throws_nothing() {
     let _fetch = upstash_servers();

@@ -104,7 +104,8 @@ pub(crate) async fn read_key(
     let held = node.send(connection, redis::cmd("GET").arg(name).clone()).await;
     let held = match held.map_err(NodeError::from) {
         // The minimal ACL for the plain dialect lacks `+get`, so read the value with `SET` instead.
-        // With these arguments, `SET` returns the current value, and changes nothing.
+        // `GET` makes it return the current value. It changes nothing, because `IFEQ` lets it write
+        // the empty string only over an empty string.
         Err(error) if error.kind == NodeErrorKind::Forbidden => {
             let mut get = redis::cmd("SET");
             get.arg(name).arg(&["", "IFEQ", "", "GET", "KEEPTTL"]);

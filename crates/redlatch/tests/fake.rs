@@ -132,7 +132,7 @@ async fn several_resources_are_locked_together() {
     assert_contended(redlatch.acquire(both, endless()).await);
 }
 
-/// R11: the lock is lost by its deadline, not by an override.
+/// R11: the lock is lost because its validity ends, without a call of `Fake::lose`.
 #[tokio::test]
 async fn a_lock_that_is_not_renewed_is_lost_at_its_end_and_then_free() {
     let (redlatch, _fake) = Redlatch::fake().expect("a fake");
@@ -225,7 +225,8 @@ async fn a_loss_on_command_has_been_told_when_the_command_returns() {
     assert_eq!(guard.extend().await.unwrap_err().loss(), Some(Loss::Expired));
     assert!(other.is_valid());
     assert!(!fake.lose("job"), "it is lost already");
-    // A resource that has seen the next holder's fence rejects the previous holder's fence.
+    // The next holder gets a higher fence, so a resource that has seen it can reject the previous
+    // holder's writes.
     let next = acquire(&redlatch, "job").await;
     assert!(next.fence() > guard.fence());
     assert_eq!(guard.release().await.unwrap_err().loss(), Some(Loss::Expired));

@@ -290,12 +290,11 @@ impl Guard {
         self.release_or_cancel();
         let Ok(result) = released.await else { return self.lost_after_cleanup().await };
 
-        // If the release took much longer than its timeout, wait for the nodes' replies: they may
-        // still be pending, and the request may end when this call returns. This happens in a
-        // Worker after a computation. The clock is frozen while the work computes, and afterwards
-        // advances only as far as the next timer (`IoContext::now` in
-        // src/workerd/io/io-context.c++, workerd commit 0033f26). So the release's timeout fires
-        // before any node can reply.
+        // A Worker's clock is frozen while the work computes, and afterwards advances only as far
+        // as the next timer (`IoContext::now` in src/workerd/io/io-context.c++, workerd commit
+        // 0033f26). So after a computation, the release's timeout fires before any node can reply,
+        // and by the clock, the release has taken much longer than that timeout. In that case, wait
+        // for the nodes' replies, because the request may end when this call returns.
         let now = driver.host.client().now();
         if now.saturating_duration_since(begun) > self.node_timeout() + LATE_TIMER {
             self.view.cleaned_up().await;
@@ -347,7 +346,8 @@ impl Guard {
         }
     }
 
-    /// Returns `None` if the lock is lost before `work` is done.
+    /// Polls `work` while the lock is held. Returns its output, or `None` if the lock is lost
+    /// before `work` is done.
     async fn poll_while_held<T>(&self, mut work: Pin<&mut impl Future<Output = T>>) -> Option<T> {
         let lost = pin!(self.lost());
 

@@ -28,7 +28,7 @@ extern "C" {
     fn try_clear_timeout(timer: &JsValue) -> Result<(), JsValue>;
 }
 
-/// Returns `None` if `future` takes longer than `timeout`.
+/// Returns the output of `future`, or `None` if it takes longer than `timeout`.
 pub(crate) async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
     // With `-Cpanic=unwind`, wasm-bindgen requires unwind safety of whatever a closure borrows.
     let wake = AssertUnwindSafe(Cell::new(None));

@@ -179,7 +179,8 @@ impl Upstash {
         join_all(commands.iter().map(|command| self.post_alone(command, timeout))).await
     }
 
-    /// Returns `None` if the proxy does not support pipelines.
+    /// Sends `commands` in one request, and returns an array with the JSON reply to each. Returns
+    /// `None` if the proxy does not support pipelines.
     async fn post_pipeline(
         &self,
         commands: &[Array],
@@ -197,11 +198,11 @@ impl Upstash {
         match self.proxy.json(&page)?.dyn_into::<Array>() {
             Ok(replies) if replies.length() as usize == commands.len() => Ok(Some(replies)),
             Ok(_) => Err(NodeError::new("the answer to a pipeline has another length")),
-            // The body is not an array, so report the error in it, if any. If a database is
-            // "temporarily rate-limited", Upstash may refuse a whole pipeline with a single error
-            // and the status 200 (the status is unconfirmed). Each command must get that error, or
-            // its call would keep waiting and never show the reason. For the phrase, see the core's
-            // `wire/diagnosis.rs`.
+            // The body is not an array, so report the error in it, if any. Upstash may refuse a
+            // whole pipeline with the single error "temporarily rate-limited" and the status 200
+            // (the status is unconfirmed). Each command must get that text, because the core's
+            // `wire/diagnosis.rs` recognizes it as a used-up quota, which ends the call. With a
+            // generic error, the call would keep retrying and never show the reason.
             Err(json) => self.result(&json).and(Err(NodeError::new("unexpected answer"))),
         }
     }

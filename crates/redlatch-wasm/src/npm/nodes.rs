@@ -162,9 +162,9 @@ impl Core {
         });
     }
 
-    /// Decides who holds a lock. If a majority agrees on a token, returns the index of a node whose
-    /// key has that token and the majority's remaining time. Otherwise returns [`FREE`] or
-    /// [`UNDECIDED`].
+    /// Decides who holds a lock. If a majority agrees on a token, returns the index of one node of
+    /// that majority: the node whose key's expiry will end the majority. If no token has a
+    /// majority, returns [`FREE`] or [`UNDECIDED`].
     ///
     /// `sightings` has two numbers per node. The first identifies the token in the node's key: it
     /// is 0 if there is no key, and negative if the node did not reply. The second is the key's

@@ -185,7 +185,8 @@ fn a_renewal_that_was_on_its_way_does_not_end_a_check() {
     let guard = world.run(redlatch.acquire("report", 10 * SECOND)).unwrap();
     world.pass(3 * SECOND);
 
-    // The node accepts the extension, and is unresponsive from then on.
+    // The extension takes 5 ms to reach the node. So the node accepts it, and then becomes
+    // unresponsive while its reply is still in flight.
     let check = async {
         world.sleep(Duration::from_millis(7)).await;
         world.fault(0, Fault::Silent);

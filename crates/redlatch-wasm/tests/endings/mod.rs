@@ -1,5 +1,5 @@
-//! The protocol's rules for how calls end. A request without `wait_until` ends as soon as its call
-//! returns, and commands that are still in flight are lost.
+//! Tests the rules under "When a call ends" in `docs/protocol.md`. A request without `wait_until`
+//! ends as soon as its call returns, and commands that are still in flight are lost.
 
 use std::cell::Cell;
 use std::future::pending;
@@ -85,7 +85,9 @@ fn a_request_may_end_when_its_leader_was_stopped_at_any_moment() {
 
 #[test]
 fn a_release_that_ends_after_its_lease_is_a_loss_only_if_the_keys_had_expired() {
-    // The keys outlive the lease by the allowance for drift, which is 302 ms.
+    // The keys outlive the lease by the allowance for drift, which is 302 ms. The computation
+    // begins 50 ms before the lease ends. Both computations thus outlast the lease, but only the
+    // longer one outlasts the keys.
     for (computation, is_lost) in [(ms(100), false), (ms(500), true)] {
         let world = World::of(3);
         let released = world.run(async {
@@ -112,8 +114,9 @@ fn a_wait_that_ends_during_an_attempt_leaves_no_key() {
     }
 }
 
-/// Dropping a guard is the one exception to the rules for how calls end. This test also proves that
-/// the other tests can detect leftover keys.
+/// Dropping a guard is the one exception to the rules for how calls end: its release runs in the
+/// background, which the end of the request cancels. This test also proves that the other tests can
+/// detect leftover keys.
 #[test]
 fn a_guard_that_is_only_dropped_leaves_its_keys_when_the_request_ends() {
     let world = World::of(3);

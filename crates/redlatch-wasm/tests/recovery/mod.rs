@@ -42,7 +42,8 @@ fn assert_recovery(nodes: usize, is_http: bool, outage: Outage, gap: Duration, l
     let world = World::of(nodes);
     let client = if is_http { world.http_client() } else { world.client() };
     let set = |fault| (0..nodes).for_each(|node| world.fault(node, fault));
-    // Each node handles 2,000 commands a second.
+    // All congested nodes share one bottleneck, so divide its interval by their number. Each node
+    // then handles 2,000 commands a second.
     let narrow = Fault::Congested(Duration::from_micros(500) / nodes as u32);
     set(narrow);
 

@@ -14,7 +14,8 @@ const SLOTS: u64 = 64;
 /// Returns when to renew a lease for the first time: in a random time slot, before the session
 /// would renew it. Later renewals follow at the normal interval, so the lease keeps its slot.
 ///
-/// Returns `None` if the lock is not renewed, or if the slot would not be earlier.
+/// Returns `None` if the lock is not renewed, or if the slot would not come before the session's
+/// own renewal.
 pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Option<Instant> {
     config.renewal()?;
 
@@ -26,7 +27,7 @@ pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Opt
     // is the client's id, which is the same for all its locks.
     let [.., random] = lease.token.nonce();
     // Never pick the last slot. The time is rounded up to a slot boundary below, which adds up to
-    // one more slot.
+    // one more slot, and the result must still lie within the renewal interval.
     let number = u64::from(random) % (SLOTS - 1);
 
     let at = now.as_nanos().checked_add(number * slot)?.checked_next_multiple_of(slot)?;

@@ -89,8 +89,9 @@ pub(crate) struct Sentinels {
     /// The sentinel reply that the client followed last, so that a reconnect does not go back to a
     /// former primary.
     ///
-    /// A failed connection attempt clears it. The sentinels may have been set up from scratch,
-    /// which resets their epochs, so that none of their replies would count as newer.
+    /// A failed connection attempt clears it, because the sentinels may have been set up from
+    /// scratch. That resets their epochs, so none of their replies would count as newer than this
+    /// one, and the client could keep trying a server that is gone.
     pub(crate) followed: Mutex<Option<SentinelReply>>,
 }
 

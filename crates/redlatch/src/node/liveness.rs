@@ -62,7 +62,8 @@ impl Node {
     }
 
     /// Returns `true` if calls should allow time for a reconnect. Returns `false` until the node
-    /// has connected once, because calls have already waited for that first connection.
+    /// has connected once, because the client's first acquire waits for the first connections
+    /// separately, in `Redlatch::connect_within`.
     pub(crate) fn is_reconnect_awaited(&self) -> bool {
         self.can_reconnect() && self.replaced_at.load(Ordering::Relaxed) > 0
     }
@@ -166,8 +167,8 @@ impl Node {
         }
     }
 
-    /// Starts a probe, unless one is running or there is no connection. Returns a future that
-    /// completes when the probe ends.
+    /// Starts a probe, unless one is running. Returns a future that completes when the probe ends,
+    /// or `None` if the node has no connection to replace.
     fn start_probe(self: &Arc<Self>, is_first: bool) -> Option<Shared<BoxFuture<'static, ()>>> {
         let State::Up { probe, .. } = &mut *self.state() else { return None };
         let probe = probe.get_or_insert_with(|| {

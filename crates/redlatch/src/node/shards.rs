@@ -44,6 +44,9 @@ pub(super) async fn allow_batches(
 }
 
 /// Returns `true` if keys that resemble `key` all lead to the server with this `run_id`.
+///
+/// For each sample key, this sends a batch without commands. The batch script then returns the
+/// `run_id` of the server that runs it, which shows where a proxy sends that key.
 async fn has_all_keys(socket: Socket, run_id: &str, key: &[u8]) -> Result<bool, NodeError> {
     let server_of = |head: [&str; 2], sample| {
         let mut command = redis::Cmd::new();

@@ -95,8 +95,9 @@ impl Judge {
         self.note(Breach::MissedItsEnding, has_missed && !self.is_stopped);
     }
 
-    /// Checks the state in which the program has left the key `name`. Call this after the exit,
-    /// once reservations have expired.
+    /// Checks the state in which the program has left the key `name`. Call this some time after the
+    /// exit. A release may reserve the key for the next waiter, and until that reservation expires,
+    /// the lock would look taken.
     pub(crate) fn read_nodes(&mut self, world: &World, name: &str, is_job: bool) {
         let tokens = world.tokens(name);
         let is_mark = |token: &Option<Token>| token.is_some_and(|it| it.is_done());

@@ -1,6 +1,6 @@
-//! Tests the protocol's rules for how calls end, in virtual time. Each kind of call is ended in
-//! each possible way. The program exits at that instant, and the test then checks the keys on the
-//! nodes.
+//! Tests the rules under "When a call ends" in `docs/protocol.md`, in virtual time. Each kind of
+//! call is ended in each possible way. The program exits at that instant, and the test then checks
+//! the keys on the nodes.
 //!
 //! Not covered: work that blocks its thread, and sockets. `native/api/shutdown.rs` tests those.
 
@@ -16,8 +16,8 @@ use judge::Breach;
 use program::{Bug, Call, Case, Ending};
 use world::Layout;
 
-/// How many stop times are tried for each combination of layout, scripts and contention. Each
-/// combination draws different times.
+/// How many stop times (`Case::moment_ms`) are tried for each combination of `layout`,
+/// `has_scripts` and `is_taken`. Each combination draws different times.
 const MOMENTS: u64 = 8;
 
 #[test]
@@ -72,8 +72,8 @@ fn assert_holds(endings: &[Ending], moments: u64) {
     assert!(found.is_empty(), "{} kinds of cases break the contract", found.len());
 }
 
-/// Returns the cases for each combination of layout, scripts and contention, with `moments` stop
-/// times each.
+/// Returns the cases for each combination of `layout`, `has_scripts` and `is_taken`, with `moments`
+/// stop times each.
 fn cases(call: Call, ending: Ending, moments: u64) -> Vec<Case> {
     let step_ms = program::LAST_MOMENT_MS / moments;
     let mut cases = Vec::new();

@@ -149,7 +149,8 @@ impl Redlatch {
 
         // Limit how long an attempt may wait for an admission slot. Another replica's done mark
         // expires after `keep`, so an attempt that begins later would repeat the job. Allow only
-        // half of `keep` plus half of `wait`, because this replica may have started late.
+        // half of `keep` plus half of `wait`, because this replica may have started late, when part
+        // of the mark's lifetime had already passed.
         let begun_at = inner.runtime.steady();
         let begin_by = begun_at.saturating_add(keep.ttl / 2 + wait.unwrap_or_default() / 2);
 

@@ -84,8 +84,8 @@ fn primaries(slots: &Value) -> BTreeSet<String> {
 /// Without a connection to the primary of a slot, redis-rs 1.8.5 sends the command to another
 /// server, which redirects it (`get_connection` in `cluster_handling/async_connection/mod.rs`).
 /// After its retries, it returns only the last error (`choose_response` in `request.rs` there). For
-/// a bare redirection, `Diagnosis::of` would advise the user to use a cluster client. The word
-/// "redirections" in the new text suppresses that advice.
+/// a bare redirection, `Diagnosis::of` would advise the user to use a cluster client, although this
+/// already is one. The word "redirections" in the new text suppresses that advice.
 fn explain_redirection(error: RedisError) -> RedisError {
     match (error.code(), error.redirect_node()) {
         (Some(code), Some((address, _))) => {
