@@ -104,8 +104,9 @@ invariants! {
 
     /// I9: finished attempts leave no keys behind.
     ///
-    /// Once no message is pending, their keys are gone, and a ttl later all keys are. A client
-    /// keeps cleaning up until each node has released its key, even a node that accepted too late.
+    /// Once no message is pending, no node has a key of a finished attempt. Once no client has
+    /// wanted the lock for more than a ttl, no node has any key for it. A client keeps cleaning up
+    /// until each node has released its key, even a node that accepted too late.
     NoGhost "no-ghost" needs []
     "No key of an attempt that is over may be left behind."
 

@@ -197,8 +197,8 @@ fn shuffled_jobs(setups: &[Arc<Setup>]) -> Vec<Job> {
     }
 
     fastrand::shuffle(&mut jobs);
-    // Move `calm` to the front, so that even a short soak runs it. No other scenario checks whether
-    // the clients' Redis commands would do harm if they arrived late.
+    // Move `calm` to the front, so that even a short soak runs it. No other scenario examines the
+    // clients' individual Redis commands, for example for a missing token check or a shared token.
     jobs.sort_by_key(|job| job.plan.scenario != "calm"); // `false` sorts first
     jobs
 }

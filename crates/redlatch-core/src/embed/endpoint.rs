@@ -649,8 +649,9 @@ impl Endpoint {
 
     /// Fires the due timers of a held lock, so that an expired lease is reported as lost.
     fn catch_up(&mut self, now: Instant, lock: LockId) {
-        // Skip a lost lock. `handle_timeout` would start the deadlines of its releases now, but
-        // `drain` holds those releases back until the application calls `release`.
+        // Skip a lost lock. `drain` does not send its release commands until the application calls
+        // `release`. `handle_timeout` would start their timeouts now, so they could time out
+        // unsent.
         if self.lease(lock).is_some() {
             self.input(now, lock, Session::handle_timeout);
         }

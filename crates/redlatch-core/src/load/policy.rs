@@ -90,8 +90,9 @@ pub struct Policy {
     /// a window that has shrunk in a stall grows back quickly.
     threshold: u32,
     smoothed_nanos: u64,
-    /// The base latency, without queueing: the lowest `smoothed_nanos` since the link was last
-    /// nearly empty. It is `u64::MAX` before the first reply.
+    /// The base latency, without queueing: the lowest `smoothed_nanos` since the last reset. It is
+    /// reset when the link is nearly empty, or has stayed slow for over three node timeouts. It is
+    /// `u64::MAX` before the first reply.
     base_nanos: u64,
     /// The lowest latency of any reply. Unlike `base_nanos`, it never rises.
     lowest_nanos: u64,

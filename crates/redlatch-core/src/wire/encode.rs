@@ -416,11 +416,11 @@ pub fn encode_declare_fresh<'a>(
     })
 }
 
-/// Returns the waiter's arrival time if it listens for notifications, and `None` for any other
-/// waiter.
+/// Returns the waiter's arrival time if it listens for notifications, and `None` otherwise.
 ///
-/// The release command has this time as a separate argument, because the scripts of earlier
-/// Redlatch releases ignore the argument that `Writer::wait` writes. They can queue only listeners.
+/// A release command sends this time as its own argument (`SINCE` in `release.lua`), although
+/// `WAIT` may contain it too. Scripts from earlier Redlatch versions ignore `WAIT`, and queue any
+/// client that sends `SINCE` as a listener. So only listeners may send it.
 fn listens_since(position: QueuePosition) -> Option<u64> {
     matches!(position.waiting(), None | Some(Waiting::Listens(_))).then_some(position.as_millis())
 }

@@ -210,8 +210,9 @@ fn nodes_have_to_be_added_one_at_a_time() {
     shows(Asynchronous, &[TwoHolders], rollout(3));
 }
 
-/// At the end of each run, the simulator provokes a split vote (`Stage::Lockstep`). Each node then
-/// reserves its key for a different poller, for 500 ms.
+/// Pollers must break a tie even if their wait is only as long as a reservation (`RESERVATION_MS`,
+/// 500 ms). Each run of this test ends with a split vote (`Stage::Lockstep`), after which each node
+/// reserves its key for a different poller. The simulator fails the run if no poller gets the lock.
 #[test]
 fn pollers_break_a_tie_if_they_wait_as_long_as_a_reservation_lasts() {
     shows(Synchronous, &[], |plan| {

@@ -11,8 +11,8 @@ use crate::seed::seeds;
 
 /// A waiter counts as overtaken if another call is served first, although it began this much later.
 const OVERTAKEN_AFTER: u64 = 5_000 * MS;
-/// Some rules may be violated rarely; this is how many calls may violate each of them. Each
-/// transport gets about 30,000 calls, so the tolerance is 1 in 1,000.
+/// How many calls may violate a rule that tolerates rare violations: 1 in 1,000 of a transport's
+/// roughly 30,000 calls. The rule on the request budget tolerates a tenth of this.
 const RARE: usize = 30;
 /// The budget of HTTP requests per call, which is enough for five attempts.
 const BUDGET: u64 = 40;
