@@ -343,8 +343,8 @@ impl Ttl {
         self.0 & Self::REPAIR != 0
     }
 
-    /// Returns the ttl in milliseconds, saturating at `u32::MAX`, which is 49 days. Send
-    /// [`millis`](Self::millis) to nodes.
+    /// Returns the ttl in milliseconds, saturating at `u32::MAX`, which is 49 days. For commands to
+    /// nodes, use [`millis`](Self::millis), which does not saturate.
     #[must_use]
     pub const fn as_millis(self) -> u32 {
         if self.millis() > u32::MAX as u64 { u32::MAX } else { self.millis() as u32 }
@@ -419,8 +419,8 @@ impl Drift {
         ttl.millis() * self.parts_per_million as u64 + Self::GRANULARITY_NANOS
     }
 
-    /// Returns how long a promise of `ttl` may be relied on, counted from before its command was
-    /// sent (R1).
+    /// Returns how long the holder may rely on a key that a node has set with `ttl`, counted from
+    /// before the command was sent (R1).
     #[must_use]
     pub const fn validity(self, ttl: Ttl) -> Duration {
         Duration::from_nanos(self.validity_nanos(ttl))

@@ -104,8 +104,9 @@
 //! ## Waiting in the nodes' queues
 //!
 //! A session started with [`Session::acquire_on`] has a position in the queues while it waits
-//! (R18). Its driver only sends commands: the session polls for its position, within the budget of
-//! [`Session::set_max_commands`]. A driver that can subscribe saves these commands:
+//! (R18). Its driver only has to send commands: the session is then a *poller*, which polls for its
+//! position within the budget of [`Session::set_max_commands`]. A driver that can subscribe makes
+//! the session a *listener*, and saves the polling commands:
 //!
 //! 1. Choose 8 random bytes for the client, [mark](NodeList::mark) them, and begin each nonce with
 //!    them. The other 8 bytes are new for each call.

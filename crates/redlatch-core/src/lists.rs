@@ -16,8 +16,9 @@ use crate::wire::{LISTS, fingerprint};
 
 /// How long a driver waits for a majority to reply.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the driver then waits for the other nodes. One of them may be the only node that two
-/// lists share, and so the only one of our nodes on which the other list is registered.
+/// How long a driver waits for the remaining nodes once a majority has replied. A remaining node
+/// may be the only one that our list shares with another list, and so the only one of our nodes on
+/// which that list is registered.
 pub const GRACE: Duration = Duration::from_millis(200);
 
 /// How long a list stays registered after its client's last lock ends: at most `MARGIN.0`, and at

@@ -83,9 +83,9 @@ pub const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 pub const OVERLOADED: &str =
     "this client is overloaded, and could not begin the call in time; start fewer calls at once";
 
-/// How many locks may still be cleaning up after their callers are done with them. Such a lock
-/// waits for late replies, and retries releases on unresponsive nodes. `Session::limit_lingering`
-/// allows more if their keys may block a majority.
+/// How many locks may still be cleaning up after their callers are done with them. During cleanup,
+/// a lock waits for late replies, and retries releases on unresponsive nodes.
+/// `Session::limit_lingering` allows more locks if their keys may block a majority.
 #[doc(hidden)]
 pub const MAX_LINGERING: usize = 4_096;
 

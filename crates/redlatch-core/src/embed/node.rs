@@ -14,8 +14,8 @@ const INVALID_HOST: &str = "the host or port is not valid; write redis://USER:PA
 const ENCODE: &str =
     "percent-encode the special characters of a password: # as %23, / as %2F, ? as %3F, % as %25";
 
-/// One TCP server, whose URL is parsed as the native client and the npm package's `connect` parse
-/// it.
+/// One TCP server. Its URL is parsed in the same way as in the native client and in the npm
+/// package's `connect`.
 #[derive(Clone, Debug)]
 pub struct Server {
     pub node: Node,

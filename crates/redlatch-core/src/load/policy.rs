@@ -274,9 +274,9 @@ impl Policy {
         }
 
         // Decide whether the link is distant. Queueing on a slow transport can inflate the base
-        // latency, so use it only if more than `initial` attempts were in flight. A link that
-        // stalls from the start is throttled, and never has that many. So with fewer attempts, use
-        // the lowest latency, which queueing does not inflate.
+        // latency, so trust it only if more than `initial` attempts were in flight. Otherwise use
+        // the lowest latency, which queueing does not inflate. This fallback is needed because a
+        // link that stalls from the start is throttled, and never has that many attempts in flight.
         self.lowest_nanos = self.lowest_nanos.min(latency);
         let trusted = if sample.in_flight > initial { self.base_nanos } else { self.lowest_nanos };
         self.is_distant |= sample.in_flight > min && trusted > nanos(sample.node_timeout) / 2;
@@ -412,10 +412,10 @@ impl Policy {
 
         // The target is the base latency plus an allowed queueing delay. That delay is at most a
         // quarter of `timeout - base`. The rest stays in reserve, because the window's size
-        // overshoots for a round trip. A third would be too much: on a link with 300 ms of latency,
-        // proposed fences would arrive too late. A proposal is a wall-clock time, and a node
-        // replaces it if it is too far from the node's own clock. The nodes would then disagree, so
-        // each fence would need a seal.
+        // overshoots for a round trip. Allowing a third would be too much: on a link with 300 ms of
+        // latency, proposed fences would arrive too late. A proposed fence is a wall-clock time,
+        // and a node replaces it if it is too far from the node's own clock. The nodes would then
+        // report different fences, and each grant would need a round of seals to make them agree.
         let reserve_limit = timeout.saturating_sub(base) / 4;
         base.saturating_add((timeout / 8).max(base / 2).min(reserve_limit))
     }
@@ -451,11 +451,11 @@ impl Link {
 /// Returns how long newer calls may overtake a queued call with this `wait`: three quarters of the
 /// wait, so that the rest remains for the call's attempts.
 ///
-/// `wait` is first clamped to between 10 s and 40 s. All overtaking stops once one queued call has
-/// reached its limit. So without the lower bound, calls with a short wait would soon stop it, and
-/// the queue would stay FIFO although callers have deadlines. The upper bound is needed because
-/// only the oldest call of each lane is checked: a long limit there would hide the shorter limits
-/// of the calls behind it.
+/// `wait` is first clamped to between 10 s and 40 s. The lower bound is needed because all
+/// overtaking stops once one queued call has reached its limit. Calls with a short wait would soon
+/// reach theirs, and the queue would stay FIFO although callers have deadlines. The upper bound is
+/// needed because only the oldest call of each lane is checked: if that call had a long limit, it
+/// would hide the shorter limits of the calls behind it.
 #[must_use]
 pub fn max_overtaken(wait: Duration) -> Duration {
     const SECOND: u64 = 1_000_000_000;

@@ -284,7 +284,7 @@ impl Attempt {
             (self.sealing.registered(holding, self.sealing.mark), self.sealing.open())
         } else {
             // Count every node that has the token, whatever its fence. A pending node may still
-            // report a higher fence, and seals can then raise them all to it.
+            // report a higher fence, and seals can then raise all these nodes to that fence.
             (holding, pending)
         };
         let possible = accepted.union(open);
