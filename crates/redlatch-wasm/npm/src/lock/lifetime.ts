@@ -108,9 +108,9 @@ export class Lifetime {
 
     /**
      * Keeps the lock's work running if the Worker's caller disconnects. A renewed lock is passed to
-     * `waitUntil` immediately. The application may leave any other lock to expire on purpose, and
-     * `waitUntil` would then keep the request alive until the expiry. So such a lock is passed only
-     * when `signal` aborts.
+     * `waitUntil` immediately. A lock that is not renewed is passed only when `signal` aborts: the
+     * application may leave it to expire on purpose, and `waitUntil` would then keep the request
+     * alive until the expiry.
      */
     outliveCaller(isRenewed: boolean, signal: Signal | undefined): void {
         if (!this.#waitUntil || this.#sender.lock === undefined) return;

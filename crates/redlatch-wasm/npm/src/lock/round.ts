@@ -171,9 +171,9 @@ export class Round {
         const repliesBefore = this.#backlogs.map((backlog) => backlog?.replies);
 
         this.#timer = this.#platform.wakeAfter(ms, () => {
-            // If a node is still working through earlier commands, restart the whole timeout, split
-            // into two timers. Such a node is not late: the client has sent more commands than it
-            // can read replies to in time.
+            // If a node has replied to earlier commands since this timer started, restart the whole
+            // timeout, split into two timers. That node is responsive: the client has simply sent
+            // more commands than it can read replies to in time.
             const isCatchingUp = this.#backlogs.some(
                 (backlog, node) => backlog && backlog.replies > (repliesBefore[node] ?? Infinity),
             );

@@ -34,9 +34,9 @@ function nodeCrypto(): Module {
  */
 const pool = new Uint8Array(1024);
 /**
- * The pool is refilled after at most this long. Otherwise the clones of a VM snapshot would inherit
- * the same bytes, and create equal tokens. A snapshot within this time is no concern: the client is
- * then busy, and cannot be cloned anyway, because the clones would share its locks.
+ * The pool's bytes are discarded after at most this long. Otherwise the clones of a VM snapshot
+ * would inherit the same bytes, and create equal tokens. A snapshot within this time of a refill
+ * captures a busy client, which cannot be cloned anyway: the clones would share its locks.
  */
 const POOL_MS = 10;
 let period = 0;

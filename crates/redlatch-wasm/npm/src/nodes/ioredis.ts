@@ -144,12 +144,12 @@ function senderOf(client: any): Send {
     return (_, command, isRelease) => {
         if (isRestoringDatabase(client)) return Promise.reject(sendError(RESTORING, false));
 
-        // Remember the socket that the command is written to. If the client has another socket when
-        // the reply arrives, ioredis has replayed the command. Remember none if the socket is not
-        // writable: ioredis 5.11 can be `ready` with a half-closed socket. It then queues the
-        // command (`sendCommand` in `Redis.js`), and sends it only once, on the next connection. If
-        // we mistook that for a replay, `afterReplay` would treat a missing key as deleted, and a
-        // release could not report a lost lock.
+        // Remember the socket that the command is written to. If the client has a different socket
+        // when the reply arrives, ioredis has replayed the command. Don't remember a socket that is
+        // not writable: ioredis 5.11 can be `ready` with a half-closed socket. ioredis then queues
+        // the command (`sendCommand` in `Redis.js`), and sends it only once, on the next
+        // connection. If we mistook that for a replay, `afterReplay` would treat a missing key as
+        // deleted, and a release could not report a lost lock.
         const stream = client.status === "ready" && client.stream.writable && client.stream;
         reconnect.noteSent(command);
 
@@ -252,8 +252,8 @@ function withNumbers(reply: Reply): Reply {
 }
 
 function ioredisName({ host, port, path, sentinels, name }: Options): string | undefined {
-    // With Sentinel, name the node after its first sentinel. `host` is unused there, so it would
-    // give all nodes the same name.
+    // With Sentinel, name the node after its first sentinel. A Sentinel client does not use `host`,
+    // so a name based on `host` would be the same for all nodes.
     const sentinel = sentinels?.[0];
     if (sentinel) return path ?? `${sentinel.host}:${sentinel.port}/${name}`;
     return path ?? (host && `${host}:${port}`);

@@ -73,10 +73,10 @@ function checkNodeRedis(client: any): void {
         throw new InvalidRequestError(`\`nodeRedis\` cannot use ${what}`);
     };
 
-    // node-redis 6.4 does not apply its `keyPrefix` to `sendCommand`, so applications with
-    // different prefixes would share their locks. Read the private `_keyPrefix`: it is the only
-    // property that has the prefix for every kind of client, and it is set only if the client
-    // applies the prefix. clients.test.js checks that each kind is refused.
+    // Refuse a client with a `keyPrefix`. node-redis 6.4 does not apply it to `sendCommand`, so
+    // applications with different prefixes would share their locks. Read the private `_keyPrefix`:
+    // it is the only property that has the prefix for every kind of client, and it is set only if
+    // the client applies the prefix. clients.test.js checks that each kind is refused.
     if (client._keyPrefix?.length) {
         refuse(
             "a client with a `keyPrefix`, which locks would ignore; pass one without. To keep " +

@@ -54,9 +54,9 @@ export interface UpstashRedisLike {
 }
 
 /**
- * Creates a node for the Upstash REST API. Given an `@upstash/redis` client, it uses only the
- * address and the token. That client retries requests, so with it an acquire could run after its
- * release.
+ * Creates a node for the Upstash REST API. Given an `@upstash/redis` client, the node takes only
+ * its address and token, and sends the requests itself. That client would retry requests, and a
+ * retried acquire could run after its release.
  */
 export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
     const options =

@@ -41,10 +41,10 @@ export class ScriptCalls {
     /** The `ScriptCall` that last worked. */
     #remembered: number;
     /**
-     * Set after the node has turned out to lack a script, and from the start with `logsErrors`. It
-     * holds the SHAs of the scripts that were sent since. Any other script is sent with its source,
+     * The SHAs of the scripts that were sent since the node turned out to lack a script (with
+     * `logsErrors`, since the start). While this is set, any other script is sent with its source,
      * because the node probably lacks it too. If we waited for `NOSCRIPT` instead, the retry of a
-     * release could come after the application's QUIT.
+     * release could come after the application's `QUIT`.
      */
     #loaded: Set<string> | undefined;
     /** For each script, the value of `retries` when its source was last sent after `NOSCRIPT`. */

@@ -1,7 +1,7 @@
 // Checks that a single server holds all keys of a node, before the node gets a batch.
 //
-// A sharding proxy would run a batch on the server of its first key, and another client could take
-// the other locks on the servers where they belong.
+// A sharding proxy would run the whole batch on the server of its first key. The batch's other
+// locks could then be on the wrong server, and another client could take them on the right one.
 import {
     BATCH,
     BATCH_TEXT,

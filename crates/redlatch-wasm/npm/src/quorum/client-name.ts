@@ -33,8 +33,8 @@ export async function withHolder(
     const heldBy = (holder: string): ContendedError =>
         new ContendedError(quoted(names), error.votes, error.retryAfter, false, holder);
 
-    // Check whether the key holds application data. With the option `plain`, the rejection of the
-    // acquire does not show that.
+    // Check whether the key holds application data instead of a lock. With the option `plain`, the
+    // node's rejection of the acquire does not distinguish the two.
     const isRecord = content === Content.Record || key?.error?.message.includes(WRONG_TYPE);
     if (isRecord) return heldBy(RECORD_HOLDER);
     if (content === Content.Done) return heldBy("a job that is finished");

@@ -33,9 +33,9 @@ export interface Context {
     readonly idleCores: Core[];
     readonly lines: Lines;
     /**
-     * Counts the grants that had another call waiting behind them in the line, for
-     * `FAIRNESS_INTERVAL` in client/admission.ts. Locks for which the nodes keep queues are not
-     * counted.
+     * Counts the grants at which another call of this client was waiting in `lines` for the same
+     * lock: see `FAIRNESS_INTERVAL` in client/admission.ts. Locks for which the nodes keep queues
+     * are not counted.
      */
     handOvers: number;
     /**

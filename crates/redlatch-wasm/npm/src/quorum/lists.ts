@@ -127,7 +127,7 @@ function queryEach(
         nodes.forEach(async (node, index) => {
             const command = commands[index];
             // If the command fails, fall back to `INFO server`, except in the background. A Redis
-            // user without access to the script or its key may still run that command.
+            // user without access to the script or its key may still be allowed to run `INFO`.
             const queryInfo = (): string | Promise<Reply> =>
                 isInUse || options.signal.aborted ? "" : node.send(["INFO", "server"], options);
             const reply =

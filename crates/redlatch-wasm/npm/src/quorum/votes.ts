@@ -83,8 +83,8 @@ export function isDenied(core: Core, error: NodeError): boolean {
 }
 
 /**
- * Returns the kind of denial if so many nodes deny the client access that the others are no
- * majority. Returns `undefined` otherwise.
+ * Returns the kind of denial if the nodes that deny the client access leave fewer than a majority.
+ * Returns `undefined` otherwise.
  */
 export function denialOf(core: Core, votes: readonly Vote[]): Failure | undefined {
     const failures = votes.flatMap(({ error }) => (error ? diagnose(core, error).failure : []));

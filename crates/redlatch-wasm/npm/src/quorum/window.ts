@@ -77,9 +77,9 @@ export class Window {
     /** The number of queued first attempts for each lock that has any. */
     readonly #perLock = new Map<string, number>();
     /**
-     * Candidates for overtaking older calls, oldest first. These are recently queued first attempts
-     * that had no other first attempt for their lock ahead of them. Calls are added only while
-     * `#isAbandoned` is set. Some may have left the queue since.
+     * The calls that may overtake older calls, oldest first. A recently queued first attempt
+     * qualifies if no other first attempt for the same lock was queued ahead of it. Calls are added
+     * only while `#isAbandoned` is set. An entry may be stale: its call may have left the queue.
      */
     #fresh: Waiter[] = [];
     /**

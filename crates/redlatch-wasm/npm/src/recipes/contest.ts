@@ -108,10 +108,10 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
             ...extras,
             singleAttempt: "repeatAfterSplitVote",
             kind: isClaim ? "claim" : undefined,
-            // Limit the wait for a slot. If the attempt began after `keep`, the nodes would have
-            // forgotten the run, and this replica would repeat it. This replica may itself have
-            // started late. So of the time beyond `wait`, which is `keep - wait`, use only half,
-            // and leave the other half for that lateness.
+            // Limit the wait for a slot. The nodes remember a run only for `keep`, so an attempt
+            // that began later would repeat the job. Set the deadline halfway between `wait` and
+            // `keep`. The time that remains until `keep` is a margin, because this replica may
+            // itself have started late.
             beginBy: since + (keep + options.wait) / 2,
             maxOutage: since + maxWait - context.clock.performance(),
         });
