@@ -30,7 +30,7 @@ pub const RESERVED_MARK: &str = "00000000";
 /// Replaces a token's attempt number while readers hold the lock (R19). That token's nonce consists
 /// of the digit `f`.
 pub const READERS_MARK: &str = "fffffffd";
-/// Replaces a token's attempt number once the client with this nonce has finished a job that runs
+/// Replaces the attempt number in a client's token when that client has finished a job that runs
 /// once.
 pub const DONE_MARK: &str = "fffffffe";
 /// Replaces a token's attempt number if an operator has revoked the lock.

@@ -111,8 +111,9 @@ impl NodeList {
     }
 
     /// Sets the minimum time that the client's first acquire waits for the remaining nodes once it
-    /// has a majority. If reaching the majority took longer than `wait`, the acquire waits as long
-    /// again. Zero is for clients that take only one lock and must be quick, as over HTTP.
+    /// has a majority. If reaching the majority took longer than `wait`, the acquire waits for that
+    /// duration instead. Use zero for clients that take only one lock and must be quick, such as
+    /// clients that use HTTP.
     #[must_use]
     pub const fn with_first_wait(self, wait: Duration) -> Self {
         let is_checked = self.first_wait_nanos > 0;
@@ -164,9 +165,9 @@ impl NodeList {
             self.clock.narrow(id.node, id.sent.as_nanos() / 1_000, now.as_nanos() / 1_000, millis);
         }
         self.first_wait_nanos = 0;
-        // If the key already had our token, request a check of the server ids. The token suggests
-        // that two nodes are the same server. It is no proof, because a proxy that replays a
-        // command has the same effect.
+        // If the key already had our token, request a check of the server ids: two nodes may be the
+        // same server, which has then received this acquire twice. The token does not prove that,
+        // because a proxy that replays a command has the same effect.
         if hints.may_have_had_token && self.servers == Servers::Unchecked {
             self.servers = Servers::Suspect;
         }

@@ -63,8 +63,9 @@ impl Hold {
         Self::start(config, now, attempt.token(), fence, attempt.sent_to(), promises, expires_at)
     }
 
-    /// Creates the hold for a lease that was granted elsewhere. It is not known which majority made
-    /// the promise, so every node is recorded as promising until the lease's end, and no later.
+    /// Creates the hold for a lease that was granted elsewhere. It is not known which nodes granted
+    /// it, so every node is recorded as promising to keep the key until the lease ends, and no
+    /// longer.
     pub(crate) fn adopted(
         config: &Config,
         now: Instant,
@@ -216,10 +217,10 @@ impl Hold {
         // and a reader's acquire has two problems: nodes reject it while a writer is waiting, and
         // it raises the fence.
         if config.renewal().is_some() && !self.token.is_shared() {
-            // Only a renewal triggers repairs. The timer also retries a failed `extend_for` with a
-            // longer ttl, but do not count that retry as a renewal. The application may hand the
-            // lock over after `extend_for`, and the new owner would not know which nodes are on
-            // probation.
+            // Only a renewal triggers repairs. The timer also retries a failed `extend_for`, which
+            // has a longer ttl. That retry must not count as a renewal: the application may hand
+            // the lock over after `extend_for`, and the new owner would not know which nodes a
+            // repair has put on probation.
             let is_renewal = is_due && self.wanted_ttl(config) == config.ttl();
             self.repairs.on_extension(now, number, is_renewal);
         }

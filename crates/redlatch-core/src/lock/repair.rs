@@ -92,8 +92,8 @@ impl Repairs {
     }
 
     pub(super) fn on_reply(&mut self, id: &CommandId, reply: &Reply) {
-        // R7: ignore replies from earlier rounds. Such an acceptance may date from before the node
-        // lost the key.
+        // R7: ignore replies from earlier rounds. An acceptance in an earlier round may date from
+        // before the node lost the key.
         let Some(latest) = self.latest.as_mut().filter(|it| it.round == id.round) else { return };
         let node = id.node;
 

@@ -7,7 +7,8 @@ use super::Failure;
 /// How long a candidate waits in the queues of the nodes before it joins them again.
 pub const CAMPAIGN: Duration = Duration::from_secs(3_600);
 /// The pause after a term as leader, or after a campaign (one try to be elected) that has found the
-/// lock held. With some options, both end immediately, so `lead` would spin without this pause.
+/// lock held. With some options, a term or a campaign ends immediately, so `lead` would spin
+/// without this pause.
 pub const SHORT_PAUSE: Duration = Duration::from_millis(250);
 const LONG_BACKOFF: Duration = Duration::from_secs(1);
 /// How many times a candidate may be denied access before `lead` fails. A denial can be transient:

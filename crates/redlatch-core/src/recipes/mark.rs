@@ -1,7 +1,7 @@
 //! The last step of a job that runs once: its winner stores the mark "done" on a majority.
 //!
 //! The step is retried with exponential backoff, as a release is. The caller waits for the first
-//! few rounds, because a short process would otherwise end without the mark.
+//! few rounds, because a short-lived process would otherwise exit before the mark is stored.
 //!
 //! The mark replaces the winner's token. But the winner of a race often has its token on only a
 //! bare majority, and the mark must survive the failure of one of these nodes. So the driver also
@@ -14,9 +14,9 @@ use crate::time::nanos;
 
 /// While the caller waits for the mark, new rounds may begin for this long after the job has ended.
 const MAX_AWAITED: Duration = Duration::from_secs(5);
-/// Over HTTP, background rounds may begin for this long after the job has ended. Cloudflare ends
-/// the work of `waitUntil` after 30 s.
-// A later round would be cancelled. See `waitUntil` in
+/// Over HTTP, background rounds may begin for this long after the job has ended. The limit exists
+/// because Cloudflare cancels the work of `waitUntil` after 30 s.
+// A round after those 30 s would be cancelled. See `waitUntil` in
 // <https://developers.cloudflare.com/workers/runtime-apis/context/>.
 const MAX_OVER_HTTP: Duration = Duration::from_secs(25);
 /// The backoff after the first round. It doubles with each round.

@@ -58,8 +58,8 @@ const SPREAD_REQUESTS: u32 = 4;
 /// The rounds that a winner needs: acquire, extend and mark, plus one retry.
 const WINNER_ROUNDS: u32 = 4;
 
-/// The error message for a wait that is not shorter than `keep`. The nodes could forget the run
-/// while a replica is still waiting for it.
+/// The error message for a wait that is not shorter than `keep`. With so long a wait, the nodes
+/// could forget the run while a replica is still waiting for it.
 pub const WAIT_TOO_LONG: Refusal =
     "the wait must be shorter than the time for which the nodes remember the run";
 

@@ -33,13 +33,13 @@ use crate::time::nanos;
 
 pub const MAX_PERMITS: usize = permits::MAX_PERMITS;
 pub const PERMITS_OUT_OF_RANGE: Refusal = "a semaphore has 1 to 100 permits";
-/// The longest time for which the nodes remember the number of permits, which clients store there
-/// to detect that they disagree on it. The nodes forget it sooner if the fence retention is
-/// shorter.
+/// The longest time for which the nodes remember the number of permits. Clients store that number
+/// on the nodes to detect that another client uses a different number. The nodes forget it sooner
+/// if the fence retention is shorter.
 pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
-/// In native Rust and in Node.js, at most 4 × permits + 16 calls for a semaphore search
-/// concurrently. The rest queue in the client, or thousands of calls would spend their time
-/// polling.
+/// In native Rust and in Node.js, at most 4 × permits + 16 calls concurrently search for a permit
+/// of one semaphore. Further calls queue in the client. Without this limit, thousands of calls
+/// would spend their time polling.
 pub const SEARCHES_PER_PERMIT: usize = 4;
 pub const EXTRA_SEARCHES: usize = 16;
 
@@ -97,7 +97,7 @@ enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Strategy {
     /// The call reads the permits' keys. It makes only one attempt after each read: all waiters see
-    /// the same free permits, so the others are probably taken by then.
+    /// the same free permits, so the other free permits are probably taken when that attempt fails.
     Reads,
     /// No node has replied to the read: the user may not send `MGET`, a cluster has refused it, or
     /// the nodes are unavailable. The call tries each permit.

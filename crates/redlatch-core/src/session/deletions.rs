@@ -31,8 +31,8 @@ impl Deletions {
     /// Records that a release was sent.
     ///
     /// If two releases to a node are in flight, one of them always finds no key, even if the lease
-    /// was intact. So assume that the node had the key, unless the session waits for both replies
-    /// (`waits_for_both`).
+    /// was intact. A single rejection then proves nothing, so assume that the node had the key,
+    /// unless the session waits for both replies (`waits_for_both`).
     pub(super) const fn note_sent(&mut self, node: NodeId, waits_for_both: bool) {
         let in_flight = &mut self.in_flight[node.index()];
         *in_flight = in_flight.saturating_add(1);

@@ -150,7 +150,8 @@ impl Pace {
     }
 
     /// Returns `true` if it is plausible that the poller's turn has come since the latest report.
-    /// That is so for a reader, with at most one waiter ahead, and before the first report.
+    /// It is plausible if the poller is a reader, if at most one waiter is ahead, or if there has
+    /// been no report yet.
     pub(crate) const fn is_near(&self) -> bool {
         self.is_reader || self.fewest_ahead <= 1 || self.fewest_ahead == u32::MAX
     }
@@ -200,8 +201,8 @@ impl Pace {
         // holder has kept the lock, the more likely it keeps it for the whole wait.
         let even = rest_nanos / (u64::from(peeks) + 1);
 
-        // `least` is a lower bound on the delay. From it, the remaining peeks can still cover the
-        // rest of the wait, if each delay is three times the previous one.
+        // `least` is a lower bound on the delay. If the delays start at `least` and triple each
+        // time, the remaining peeks can still cover the rest of the wait.
         let least = rest_nanos / 3_u64.saturating_pow(peeks);
         let least = if self.is_imminent(now) { least.min(MAX_DELAY_NANOS) } else { least };
         // Raise `least` if few peeks are left. With short round trips, the poller could otherwise

@@ -56,9 +56,9 @@ pub enum Execution {
 pub(super) struct Recovery {
     /// When the application released its lease; `None` during an acquire.
     ///
-    /// Outside the overtime, reminders are sent only if `released_at` is set. So a failed attempt
-    /// gets no reminders once its failure is reported. There can be any number of failed attempts,
-    /// and reminders for all of them would add up.
+    /// Outside the overtime, reminders are sent only if `released_at` is set, so a failed attempt
+    /// gets none once its failure is reported. This limits the load: any number of attempts can
+    /// fail, and their reminders would add up.
     released_at: Option<Instant>,
     /// The nodes that get a reminder at `remind_at`, which is `Instant::MAX` if none is scheduled.
     unavailable: NodeSet,

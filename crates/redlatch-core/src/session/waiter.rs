@@ -56,7 +56,7 @@ pub(crate) struct Waiter {
     /// again when it replies.
     watched: NodeSet,
     /// Nodes that have replied to a peek with `Turn` or `Join`. Peeks go to other nodes if
-    /// possible. A node that lacks the holder's key would give these replies to every peek,
+    /// possible, because a node that lacks the holder's key would give these replies to every peek,
     /// although the lock is still held.
     suspect: NodeSet,
     /// The round-robin cursor: the next peek goes to the first eligible node from this index on.

@@ -15,8 +15,8 @@ const SHORT_WAIT_NANOS: u64 = 30_000 * MILLI;
 /// The cap on the backoff between reads, if the application has raised the request budget. With a
 /// longer backoff, a free permit could stay unused for long.
 const MAX_BACKOFF_NANOS: u64 = 1_000 * MILLI;
-/// A call waits in two queues, and leaves a queue that does not move. This is how many reads it
-/// must make before it may leave the first and the second. It stays longer in the second queue, so
+/// A call waits in two queues, and leaves a queue that does not move. For each of the two, this is
+/// how many reads the call must make before it may leave. It stays longer in the second queue, so
 /// that it still gets a turn if all holders run long jobs.
 const READS_BEFORE_LEAVING: [u32; 2] = [2, 8];
 
@@ -32,8 +32,8 @@ pub(super) enum Waiting {
         /// For each queue, the call may leave once it has made this many reads in total.
         stays_until: [u32; 2],
     },
-    /// Over HTTP, a move to another queue would cost a quarter of the call's requests. So the call
-    /// only polls, and waiters are not ordered.
+    /// The call only polls, so waiters are not ordered. This variant is used over HTTP, where
+    /// moving from one permit's queue to another would cost a quarter of the call's requests.
     Polls(Budget),
 }
 
