@@ -65,9 +65,9 @@ pub fn dialect(
     Ok(Dialect::Scripts { restart_guard, fence_retention })
 }
 
-/// The refusal of a ttl above the restart guard, which is how long a restarted node is kept from
-/// voting. With a longer ttl, a node could lose the lock's key in a restart, and vote again while
-/// the lock is still held (R16).
+/// The error for a ttl that exceeds the restart guard. The guard is how long a restarted node is
+/// kept from voting. With a longer ttl, a node could lose the lock's key in a restart, and vote
+/// again while the lock is still held (R16).
 pub const ABOVE_GUARD: Refusal = "the ttl is longer than the restart guard";
 
 /// Returns the restart guard of a dialect, if it has one.

@@ -510,8 +510,8 @@ fn a_program_waits_for_a_node_that_works_off_its_releases_until_that_falls_silen
     locks.iter().for_each(|lock| endpoint.release(NOW, *lock));
 
     // More than `MAX_LINGERING` locks are cleaning up, so the endpoint can forget some whose
-    // release is still in flight. It must still not be quiet while the node keeps replying. Reply
-    // in reverse order, so that the releases of forgotten locks are the final ones in flight.
+    // release is still in flight. Even so, `is_quiet` must be false while the node keeps replying.
+    // Reply in reverse order, so that the releases of forgotten locks are the final ones in flight.
     let releases: Vec<_> = from_fn(|| endpoint.poll_request()).collect();
     for (millis, request) in (0..).zip(releases[1..].iter().rev()) {
         endpoint.handle_reply(after(millis), request.id, &[1]);

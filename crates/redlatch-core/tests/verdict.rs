@@ -126,8 +126,8 @@ fn unknown_is_not_a_vote() {
     }
 }
 
-/// Checks that comparing with `slow_verdict` can detect a mistake. If it is given unknown votes as
-/// pending, its result must differ from that of `Quorum::verdict`.
+/// Checks that comparing with `slow_verdict` can detect a mistake. The planted mistake treats
+/// unknown votes as pending, so `slow_verdict` must disagree with `Quorum::verdict`.
 #[test]
 fn the_slow_version_can_tell_a_wrong_verdict() {
     let said = [Vote::Accepted, Vote::Unknown, Vote::Unknown];

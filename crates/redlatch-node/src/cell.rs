@@ -102,8 +102,8 @@ impl<const W: usize> Cell<W> {
     ///
     /// If the waiter becomes first in the queue while the key is reserved for a poller, this also
     /// deletes that reservation, so that [`hand_over`](Self::hand_over) can reserve the key anew.
-    /// Waiters that join together reach the nodes in different orders, and this makes all nodes
-    /// choose the same one.
+    /// Waiters that join concurrently can reach each node in a different order. Moving the
+    /// reservation makes all nodes choose the same waiter.
     pub(crate) fn join(
         &mut self,
         now: WallMillis,

@@ -290,8 +290,8 @@ impl<const W: usize> WaitQueue<W> {
     /// Counts the waiters ahead of `poller`, and also returns whether `poller` itself is queued.
     ///
     /// Two kinds of pollers are ignored: those that have expired, and the one whose nonce is in the
-    /// lock key (`holder`). That poller's turn has come, but it stays queued until its reservation
-    /// ends.
+    /// lock key (`holder`). The latter is no longer waiting for its turn, although it stays queued
+    /// until its reservation ends.
     pub(crate) fn ahead_of(
         &self,
         now: WallMillis,

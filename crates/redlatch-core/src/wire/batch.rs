@@ -30,8 +30,8 @@ pub const REFUSALS: &[&str] = &["NOSCRIPT", "NOPERM", "CROSSSLOT", "BUSY", "LOAD
 /// How many keys get a shard check before a node may get batches. All of the checks must return the
 /// same `run_id`.
 ///
-/// A shard with a tenth of all keys goes undetected once in 850 times. A shard with a third of all
-/// keys is practically always detected.
+/// If the node is really a proxy, the checks miss a shard that has a tenth of all keys with a
+/// probability of 1 in 850. They practically always detect a shard that has a third of all keys.
 pub const SHARD_SAMPLES: u64 = 64;
 /// The initial backoff before a failed shard check is retried. It doubles each time. A retry can
 /// succeed: the server may have been busy, or an operator may have loaded the script since.

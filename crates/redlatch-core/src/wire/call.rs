@@ -126,8 +126,8 @@ impl ScriptCall {
         if was_missing { Self::HASH } else { Self { way: self.way, failed: 0 } }
     }
 
-    /// Returns `true` if this calls the script of an earlier release. That script locks as safely,
-    /// but may give no [hints](crate::Hints).
+    /// Returns `true` if this calls the script of an earlier Redlatch release. That script is as
+    /// safe as the current one, but may return no [hints](crate::Hints).
     #[must_use]
     pub const fn is_released(self) -> bool {
         self.way >= RELEASED

@@ -17,7 +17,7 @@
 //! | seal, extend, release | `[REJECTED]` | the node does not have the token |
 //! | inspect | `[token or nil, left, fence]` | always |
 //!
-//! - `left` is the rest of the key's or the quarantine's time in milliseconds, or -1 if it has no
+//! - `left` is the remaining ttl of the key or the quarantine in milliseconds, or -1 if it has no
 //!   expiry. A poller also gets -1 for a free key.
 //! - `time` is the node's wall clock: see [`node_time`].
 //! - `had_token` is 1 if the node had this token already, and otherwise 0.

@@ -174,7 +174,7 @@ impl Diagnosis {
     }
 
     /// Returns `true` if a quota is used up, or the scripts are not loaded. Such an error persists
-    /// for a while, but ends without a change to the client or its user.
+    /// for a while, but can end without any change to the client or to its Redis user.
     #[must_use]
     pub const fn is_suspension(self) -> bool {
         matches!(self, Self::Quota | Self::NoScripts)

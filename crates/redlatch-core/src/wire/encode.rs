@@ -42,9 +42,9 @@ impl<'a> Wire<'a> {
         Ok(Self { keys, dialect, application: b"", wants_hints: false })
     }
 
-    /// Names the application, which shares the nodes with others. Each application has its own
-    /// restart guard, so they need not agree on the longest ttl. Its key prefix, if any, is a good
-    /// name.
+    /// Sets the application's name, for nodes that several applications share. Each application has
+    /// its own restart guard, so applications need not agree on the longest ttl. If the application
+    /// has a key prefix, that is a good name.
     #[must_use]
     pub const fn of_application(self, application: &'a [u8]) -> Self {
         Self { application, ..self }

@@ -39,9 +39,12 @@ impl<'a> Keys<'a> {
     /// Creates the keys for `resources`.
     ///
     /// # Errors
-    /// [`KeysError`] if there are none or more than [`Keys::MAX`], one is empty, longer than
-    /// [`Keys::MAX_NAME`], named as the library's own keys are, or named twice, or they are not in
-    /// one slot.
+    /// [`KeysError`] if:
+    ///
+    /// - there are no resources, or more than [`Keys::MAX`];
+    /// - a name is empty, is longer than [`Keys::MAX_NAME`], or appears twice;
+    /// - a name begins with the prefix that is reserved for Redlatch's own keys;
+    /// - the names are not all in one cluster slot.
     pub fn new(resources: &[&'a [u8]]) -> Result<Self, KeysError> {
         if resources.is_empty() || resources.len() > Self::MAX {
             return Err(KeysError::Count { count: resources.len() });

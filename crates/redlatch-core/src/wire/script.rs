@@ -33,11 +33,12 @@ macro_rules! released {
     };
 }
 
-// Several lines of the scripts work around a server:
+// Several lines of the scripts work around server quirks:
 //
-// - `string.format('%.0f', …)`: Redis 7.2.4 passes a round Lua number to a command with an
-//   exponent, which `PXAT` rejects as not an integer (`fpconv_dtoa` in `script_lua.c`; fixed in
-//   7.2.5). Lua's own conversion keeps 14 digits (`LUA_NUMBER_FMT`), and a fence has 16.
+// - `string.format('%.0f', …)`: when a script passes a round number to a command, Redis 7.2.4
+//   formats it with an exponent, which `PXAT` rejects as not an integer (`fpconv_dtoa` in
+//   `script_lua.c`; fixed in 7.2.5). Lua's own conversion to a string is no alternative: it keeps
+//   14 digits (`LUA_NUMBER_FMT`), and a fence has 16.
 // - `math.floor` in `parts/queue.lua` and `parts/standing.lua`: Dragonfly has Lua 5.4, and returns
 //   a float as a string, which the client would not understand (dragonflydb/dragonfly#2672).
 // - `now + 1` in `shared.lua`: Valkey 8.0 does not keep a key whose `PXAT` has been reached

@@ -34,8 +34,8 @@ fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     rig.next_lease();
     rig.at(50).answer(2, YES);
     assert_eq!(valid_until(&rig), ms(VALIDITY), "the second largest of three equal promises");
-    // All three nodes have now promised, and the lease lasts as long as two promises do. So one new
-    // promise does not extend it; that takes two.
+    // All three nodes have now promised, and the lease ends when fewer than two promises remain. So
+    // two nodes must accept the extension before the lease gets longer.
     rig.at(200).extend().unwrap();
     rig.answer(0, YES);
     assert_eq!(valid_until(&rig), ms(VALIDITY));

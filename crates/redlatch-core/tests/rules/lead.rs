@@ -3,8 +3,8 @@
 use redlatch_core::recipes::lead::Candidacy;
 use redlatch_core::recipes::{Failure, is_suspension};
 
-/// Gives a candidate up to 100 failures, cycling through `failures`. Returns after how many of them
-/// it pauses and tries again, before it stops for good.
+/// Gives a candidate up to 100 failures, cycling through `failures`. Returns how many times the
+/// candidate pauses and retries before it stops for good.
 fn survived(failures: &[Failure]) -> usize {
     let mut candidacy = Candidacy::default();
     let pauses = failures.iter().cycle().take(100).map_while(|it| candidacy.handle_failure(*it));

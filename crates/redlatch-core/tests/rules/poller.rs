@@ -11,8 +11,8 @@ use crate::support::*;
 
 const BEHIND: Standing = Standing::Behind { ahead: 0, remaining: None };
 
-/// Returns a session whose first attempt was rejected by two nodes, its node list, and the releases
-/// that it then sent.
+/// Runs a first attempt that two nodes reject. Returns the session, its node list, and the releases
+/// that the session then sent.
 ///
 /// `own_millis` is the client's wall clock, and `clocks` are the two nodes' wall clocks (`None` if
 /// a node reports no time).

@@ -147,8 +147,8 @@ fn a_waiter_queues_only_where_it_is_notified() {
     assert_eq!(queues.collect::<Vec<_>>(), ["leave", "queue", "leave"]);
 }
 
-/// R18: when the driver has subscribed to a majority, the lock retries immediately, because it
-/// joins the queues only with the releases that follow a failed attempt.
+/// R18: when the driver has subscribed to a majority, the lock retries immediately in order to join
+/// the queues. It can join them only with the releases that follow a failed attempt.
 #[test]
 fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     let mut rig = queuing(3, attempts(9));
@@ -233,8 +233,8 @@ fn calls_that_follow_refusals_begin_the_next_attempt_at_once() {
     assert_eq!(told(&rig.commands()), [("queue", 1), ("acquire", 2)]);
 }
 
-/// R18: a notification from a node that accepted, or has not replied, does not show that the node
-/// reserves the key now. The attempt may have used up that reservation.
+/// R18: a notification announces that a node has reserved the key. But if that node has accepted
+/// the attempt, or has not replied, the attempt may already have used up the reservation.
 #[test]
 fn calls_of_nodes_that_have_not_rejected_count_for_nothing() {
     let mut rig = acquiring(5, attempts(9));
@@ -491,9 +491,9 @@ fn a_place_is_never_nothing() {
     assert!(QueuePosition::since_millis(5) < QueuePosition::since_millis(6));
 }
 
-/// R5, R18: two clients may each have the key on half of the responsive nodes. Such an attempt
-/// fails without waiting for an unresponsive node, because its keys would block the other client
-/// meanwhile.
+/// R5, R18: two clients may each have the key on half of the responsive nodes. A client's attempt
+/// then fails without waiting for an unresponsive node, because the attempt's keys would block the
+/// other client during that wait.
 #[test]
 fn a_contended_attempt_does_not_wait_for_nodes_that_have_been_silent() {
     let mut rig = queuing(5, attempts(9));

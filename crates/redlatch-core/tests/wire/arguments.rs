@@ -177,9 +177,9 @@ fn the_plain_dialect_uses_the_best_command_there_is() {
     }
 }
 
-/// R18: a waiter has to poll instead of queuing in two cases. A reservation is stored in the lock
-/// key, so in the plain dialect the waiter's own reservation would make its `SET NX` fail. With
-/// several keys, only some of them would be reserved for it.
+/// R18: a waiter has to poll instead of queuing if its lock uses the plain dialect or several keys.
+/// A reservation is stored in the lock key, so in the plain dialect the waiter's own reservation
+/// would make its `SET NX` fail. With several keys, only some would be reserved for the waiter.
 #[test]
 fn waiters_of_one_key_with_scripts_can_queue_and_no_others() {
     for names in [&[b"r".as_slice()][..], &[b"{o}:a"], &[b"{"]] {
