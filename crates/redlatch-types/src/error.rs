@@ -292,8 +292,8 @@ impl Error {
         Self::Blocked { resources, obstacle, votes }
     }
 
-    /// Converts `AtRisk` to `NoQuorum`, and returns other errors unchanged. This is how a job
-    /// reports that its claim could not be extended.
+    /// Converts `AtRisk` to `NoQuorum`, and returns other errors unchanged. A `once` call uses this
+    /// when it has claimed a job, but fails to extend the claim's lock.
     #[doc(hidden)]
     #[must_use]
     pub fn not_prolonged(self) -> Self {

@@ -176,8 +176,8 @@ impl Options {
     /// the lock and acquire it again without this option.
     ///
     /// A reader's fence is below the fence of every later writer. While the nodes keep their data,
-    /// it is at least the last writer's fence. So data with a higher fence than the reader's may
-    /// come from a later writer, and may not be the state that the reader has locked.
+    /// it is at least the last writer's fence. So if the data that you read has a higher fence than
+    /// your lock, a later writer may have changed it since you acquired the lock.
     #[must_use]
     pub const fn shared(self) -> Self {
         Self { is_shared: true, ..self }
@@ -352,8 +352,8 @@ impl Options {
     /// by a limit on the wait: the time that so many attempts would take on one lock.
     #[doc(hidden)]
     pub fn for_permit(self, is_http: bool) -> Result<Self, Error> {
-        // Over HTTP, attempts are spread over the whole wait by default. So assume an unlimited
-        // delay between them, which leaves the wait unchanged if there is more than one attempt.
+        // Over HTTP, attempts are spread over the whole wait by default, so `max_attempts` should
+        // not shorten the wait unless it is 1. Assuming an unlimited delay has that effect.
         let usual = if is_http { Duration::MAX } else { Retry::MAX_DELAY };
         let delay = self.delays.map_or(usual, |(_, max)| max);
         let limit =

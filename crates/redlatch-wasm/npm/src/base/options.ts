@@ -5,9 +5,11 @@ import type { Signal } from "./node.js";
 
 /**
  * Options of a client. All clients that compete for the same locks must use the same values, except
- * for the lock options. The lock options are defaults: a call can override them, and `once` and
- * `lead` keep their own `wait` and `renewUpTo`. With `renewUpTo` as a default, `acquire` and
- * `tryAcquire` renew their locks too, so a lock that is never released stays for that long.
+ * for the lock options.
+ *
+ * The lock options are defaults, which a call can override. `once` and `lead` ignore the client's
+ * `wait` and `renewUpTo`. If the client sets `renewUpTo`, `acquire` and `tryAcquire` renew their
+ * locks too, so a lock that is never released stays held for that long.
  */
 export interface ClientOptions extends Omit<JobOptions, "shared" | "signal"> {
     /**

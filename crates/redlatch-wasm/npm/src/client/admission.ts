@@ -157,8 +157,9 @@ class Ticket {
     /**
      * Lets the next call in the line proceed. If the nodes keep queues for this lock, the next call
      * joins them immediately. Otherwise it waits until this lock is released (see
-     * `Lifetime.afterHold`). Every eighth time it does not wait. It then finds the lock held and
-     * backs off, which gives other clients a chance to take the lock after the release.
+     * `Lifetime.afterHold`). For fairness, every eighth such call starts without waiting. It finds
+     * the lock held and backs off, which gives other clients a chance to take the lock after the
+     * release.
      */
     leaveLineAfterGrant({ hold: { context, lifetime }, queueNonce }: Acquisition): void {
         if (!this.#isFirst) return;

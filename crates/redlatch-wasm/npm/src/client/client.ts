@@ -90,9 +90,9 @@ export class Client {
     }
 
     /**
-     * Fills in a call's unset options from the client's defaults. `_locks` is for subclasses, which
-     * may choose options based on it. A recipe passes the names of the locks that it may try, of
-     * which it needs any one. @internal
+     * Fills in a call's unset options from the client's defaults. `_locks` names the locks that a
+     * recipe, such as a semaphore, may try; the recipe needs only one of them. A subclass may use
+     * these names to choose options. @internal
      */
     withDefaults<Options extends LockOptions>(
         options: Options,

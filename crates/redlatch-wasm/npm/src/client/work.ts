@@ -46,7 +46,8 @@ export async function workAndRelease<T>(
 
     // Check for a loss again, because the release itself may have detected one. With
     // `releaseInBackground`, such a loss is not reported, because the release is normally still
-    // pending here. If it was awaited only for lack of `waitUntil`, ignore the loss too.
+    // pending here. If that option is set without `waitUntil`, the release has been awaited, but
+    // ignore the loss in that case too.
     if (lock.hold.loss && !lacksWaitUntil(options)) throw lock.hold.loss;
     return output;
 }

@@ -21,9 +21,10 @@ export interface ConnectOptions extends ClientOptions {
     /** The token for an address with `https`. For several, write each as `https://:TOKEN@HOST`. */
     readonly token?: string | undefined;
     /**
-     * A VPC or service binding of a Cloudflare Worker, which leads to a private server. `redis://`
-     * uses its `connect`, without TLS. A REST address uses its `fetch`, and may begin with `http`.
-     * A list has one item for each address, and `undefined` for a public address.
+     * A VPC or service binding of a Cloudflare Worker, which leads to a private server. A
+     * `redis://` address uses the binding's `connect`, without TLS. A REST address uses the
+     * binding's `fetch`, and may begin with `http`. A list of bindings has one item for each
+     * address, with `undefined` for a public address.
      *
      * Pass a list if each binding leads to one server, as a VPC service for REST does, and give the
      * addresses different hosts. Two bindings never share a connection.
@@ -34,8 +35,8 @@ export interface ConnectOptions extends ClientOptions {
      *
      * A batch is one script for up to 64 concurrent commands. `connect`, `ioredis` and `nodeRedis`
      * send batches, but the drop-in for node-redlock does not. The releases of `using` always join
-     * a batch. `release()` joins a batch only with `connect`, and without TLS: elsewhere, a `QUIT`
-     * or an exit right after it could come before the batch is written.
+     * a batch. `release()` joins a batch only with `connect`, and without TLS. In other setups, the
+     * application could send `QUIT` or exit right after `release()`, before the batch is written.
      */
     readonly allowsBatches?: boolean;
 }

@@ -8,7 +8,7 @@ const reasons = new Set<object>();
 /**
  * A `MessagePort` that keeps the process alive when a test has mocked the timers. With
  * `mock.timers` of `node:test`, no real timer is left, so Node.js would exit in the middle of a
- * call. "a script stays for its call, and then ends" in connect.test.js shows that.
+ * call. See the test "a script stays for its call, and then ends" in connect.test.js.
  */
 let port: unknown;
 let timers: { readonly start: unknown; readonly areMocks: boolean } | undefined;

@@ -1,5 +1,5 @@
 // Renews the lock of `using`. It uses only the lock's public members, because a subclass or a test
-// may have replaced `acquire`, and with it the lock.
+// may have replaced `acquire` with a function that returns its own lock object.
 import { type Timer, wakeAfter } from "../base/clock.js";
 import { LostError, quoted } from "../base/error.js";
 
