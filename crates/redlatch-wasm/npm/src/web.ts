@@ -7,8 +7,8 @@ export * from "./exports.js";
 /** Takes locks on a majority of independent Redis nodes. Every client must have the same nodes. */
 export class Redlatch extends Client {
     /**
-     * `wasm` is `redlatch/core.wasm`: its bytes, or a `WebAssembly.Module` compiled from them, for
-     * runtimes and policies that want modules to be loaded in their own way.
+     * `wasm` is `redlatch/core.wasm`: its bytes, or a `WebAssembly.Module` compiled from them. Pass
+     * a module if your runtime or a policy restricts how modules are loaded.
      */
     constructor(wasm: object, nodes: Iterable<Node>, options: ClientOptions = {}) {
         super(nodes, options, () =>

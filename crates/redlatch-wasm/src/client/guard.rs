@@ -25,8 +25,9 @@ use crate::driver::Driver;
 /// ends: check [`is_valid`](Self::is_valid), or wait for [`lost`](Self::lost). Pass the
 /// [`fence`](Self::fence) to whatever the lock protects, so that it can reject late writes.
 ///
-/// A node that has lost its data takes the next fence from its clock. To depend on no clock, the
-/// holder of an exclusive lock *claims* the data before it reads:
+/// A node that has lost its data takes the next fence from its clock, so a wrong clock can make the
+/// fence too low. To be safe even then, the holder of an exclusive lock *claims* the row before
+/// reading it. A fence that is too low only makes the claim fail:
 ///
 /// ```sql
 /// UPDATE account SET fence = :fence WHERE id = :id AND fence < :fence; -- 0 rows? Stop.
@@ -261,8 +262,8 @@ impl Guard {
         extended.await.unwrap_or_else(|_| Err(self.view.lost_error()))
     }
 
-    /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be
-    /// reached.
+    /// Releases the lock. Returns when a majority of the nodes has confirmed the release, or when a
+    /// majority cannot be reached.
     ///
     /// The client retries unresponsive nodes in the background. If the lock was lost, this method
     /// returns once its remaining keys are released. So whether or not the lock was lost, your

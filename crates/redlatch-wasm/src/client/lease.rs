@@ -17,9 +17,9 @@ const OTHER_VERSION: &str = "this client reads only leases of version 1; upgrade
 const NOT_UTF8: &str = "a lease is text; to hand a lock over, name its resources in UTF-8";
 
 impl Guard {
-    /// Takes the lease out as a line of text, for [`Redlatch::adopt`], `adopt` in JavaScript,
-    /// `redlatch extend` or `redlatch release`. Until then the lock is neither renewed nor
-    /// released. Keep the text secret: anyone who has it can release the lock.
+    /// Exports the lease as a line of text, for [`Redlatch::adopt`], `adopt` in JavaScript,
+    /// `redlatch extend` or `redlatch release`. The lock is neither renewed nor released until one
+    /// of these uses the text. Keep the text secret: anyone who has it can release the lock.
     ///
     /// An extension does not update text that was exported earlier: call this again, and store the
     /// new text.
@@ -47,7 +47,7 @@ impl Redlatch {
     ///
     /// This method contacts no node, so a lock that was released or revoked looks held: confirm it
     /// with [`Guard::extend`]. The wall clocks of both machines must agree to within the allowance
-    /// for drift, which is subtracted once more.
+    /// for drift. Adopting subtracts that allowance from the lease a second time.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));

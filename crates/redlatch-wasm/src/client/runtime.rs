@@ -33,8 +33,9 @@ pub trait Runtime: 'static {
     fn warn(&self, message: &str) {
         let _ = message;
     }
-    /// Returns a function that checks whether it is called in the same invocation as this method.
-    /// Override it if a client serves several invocations, whose tasks stop without being dropped.
+    /// Returns a function that returns `true` only in the invocation that called this method.
+    /// Override this method if a client serves several invocations, and the platform stops an
+    /// invocation's tasks without dropping them.
     fn mark_invocation(&self) -> Box<dyn Fn() -> bool> {
         Box::new(|| true)
     }

@@ -35,8 +35,8 @@ export interface Holder {
 
 /**
  * Queries the nodes for the client that holds a lock. Resolves to `undefined` if the lock is free,
- * if its holder has not announced a name, or if too few nodes reply. `inspect` reports their
- * errors.
+ * if its holder has not announced a name, or if too few nodes reply. To see the nodes' errors, use
+ * `inspect`.
  */
 export async function holder(redlatch: Client, resource: string): Promise<Holder | undefined> {
     const context = await redlatch.ready();

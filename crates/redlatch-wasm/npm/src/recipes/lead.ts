@@ -11,9 +11,9 @@ import { FOREVER, failureOf, pause } from "./shared.js";
  * `work` returns. Resolves to its result, or to `undefined` if the `signal` of the options aborts
  * first.
  *
- * `lock.fence` is the term. A leader that loses its lock is a candidate again when `work` has
- * ended: the signal that `work` gets aborts before another client leads. Aborting the `signal` of
- * the options lets the next candidate lead immediately.
+ * `lock.fence` is the election term. If the leader loses its lock, the signal passed to `work`
+ * aborts before another client leads. Once `work` has ended, this client is a candidate again.
+ * Aborting the `signal` of the options lets the next candidate lead immediately.
  *
  * Rejects if `work` throws while the lock is still held, if the options can never work, or if the
  * nodes keep rejecting the client's password or ACL permissions for 5 s. Everything else, such as

@@ -21,8 +21,8 @@ export type Outcome<T> =
 
 /**
  * Runs `work` unless another client has run `job` for the same `run`, or is running it. In that
- * case it resolves to `null`; with `wait`, it does so when the job is done or the wait times out.
- * Without `wait`, it waits only during an outage, for 10 s or half of `keep`.
+ * case it resolves to `null`. With `wait`, it first waits until the job is done or the wait times
+ * out. Without `wait`, it waits only during an outage, for 10 s or half of `keep`.
  *
  * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember the
  * run for `keep` ms, so make `keep` longer than a replica can be late, including its `wait`. If

@@ -94,8 +94,8 @@ export class Semaphore {
         const wait = waitOf(options, maxAttempts, context.isHttp);
         const arrival = clock.performance();
 
-        // Begin the key with `\0` to keep it apart from the line keys of locks. Those join resource
-        // names with `\0`, and no resource has an empty name.
+        // Begin the key with `\0`, so that it cannot collide with a lock's key in `lines`. A lock's
+        // key is its resource names joined with `\0`, and names are never empty.
         const line = `\0${this.#name}`;
         const maxSearches =
             constants.SEARCHES_PER_PERMIT * this.#locks.length + constants.EXTRA_SEARCHES;

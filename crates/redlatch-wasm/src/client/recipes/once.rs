@@ -47,8 +47,9 @@ impl Redlatch {
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
-    /// done; with any other error, `work` was not started. [`Error::Blocked`] names the obstacle if
-    /// no majority shows that another client has won the run.
+    /// done; with any other error, `work` was not started. [`Error::Blocked`] means that something
+    /// blocks the run, although no majority shows that another client has won it. The error names
+    /// the obstacle.
     pub async fn once<T, E: From<Error>>(
         &self,
         job: &str,
