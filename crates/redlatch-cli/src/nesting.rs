@@ -80,9 +80,9 @@ impl Namespace {
                 continue;
             };
 
-            // The outer redlatch is the holder if the lock on the nodes has its fence. If the
-            // fences cannot be compared, assume that it is the holder if it uses the same node
-            // addresses. That is less reliable: different addresses may lead to the same server,
+            // The outer redlatch is the holder if its fence matches the fence on the nodes. If the
+            // fences cannot be compared, check instead whether it uses the same node addresses as
+            // this process. That is less reliable: different addresses may lead to the same server,
             // and the lock may have a new holder by now.
             if has_fence(redlatch, name, outer.fence).await.unwrap_or(outer.nodes == self.nodes) {
                 let message = format!(

@@ -67,8 +67,8 @@ impl Guard {
         if let Event::Lost { loss, .. } = event {
             return Err(loss.into());
         }
-        // Fail on `AtRisk` instead of waiting on: if all replies keep arriving late, they keep the
-        // lock alive, and no other event follows.
+        // Fail on `AtRisk` instead of waiting for another event. If the nodes keep accepting too
+        // late, the lock stays held, and neither `Extended` nor `Lost` follows.
         if let Event::AtRisk { .. } = event {
             return Err("too few nodes have extended the lock in time".into());
         }
@@ -216,8 +216,8 @@ impl State {
     /// Wakes only the threads whose locks have a result. Waking all would starve the transport.
     fn wake_waiters(&mut self) {
         while let Some((lock, event)) = self.endpoint.poll_event() {
-            // Do not wake a thread that waits for a release with the `AtRisk` event of an earlier
-            // extension.
+            // During a release, `AtRisk` comes from an earlier extension. It must not wake the
+            // thread that waits for the release.
             let is_past = matches!(event, Event::AtRisk { .. }) && self.endpoint.is_releasing(lock);
             let is_result = !is_past && !matches!(event, Event::Retrying { .. });
             if is_result && let Some(waiter) = self.waiters.remove(&lock) {

@@ -6,11 +6,14 @@ use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 /// Corrects a client's wall clock for its skew against the nodes, which report their time in some
 /// replies ([`node_time`](crate::wire::node_time)).
 ///
-/// Fences and queue positions are wall clock times. A node replaces a proposed fence that is not
-/// near its own time. The nodes then report different fences, and making them agree costs a second
-/// round trip. A waiter whose clock is wrong gets more or fewer turns than others. A driver keeps
-/// one `NodeClock` for all its locks, and passes corrected times to [`Proposal`](crate::Proposal),
-/// and to a [`QueuePosition`](crate::QueuePosition) if it sets one.
+/// Skew matters because fences and queue positions are wall clock times:
+///
+/// - A node replaces a proposed fence that is not near its own time. The nodes then report
+///   different fences, and making them agree costs a second round trip.
+/// - A waiter whose clock is wrong gets more or fewer turns than other waiters.
+///
+/// A driver keeps one `NodeClock` for all its locks, and passes corrected times to
+/// [`Proposal`](crate::Proposal), and to a [`QueuePosition`](crate::QueuePosition) if it sets one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct NodeClock {
     quorum: Quorum,

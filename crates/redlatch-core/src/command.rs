@@ -133,9 +133,11 @@ pub enum Op {
     /// If the key holds the token, or the token of an earlier attempt with the same nonce, delete
     /// the key.
     ///
-    /// Every earlier attempt was abandoned before this attempt began, so this also makes up for a
-    /// lost release. With a `position`, the node then puts the waiter into the key's queue, which
-    /// an acceptance confirms; without a `position`, it removes the waiter. Either way, the node
+    /// Deleting an earlier attempt's key makes up for a lost release. It is safe because every
+    /// earlier attempt was abandoned before this attempt began.
+    ///
+    /// With a `position`, the node then puts the client into the key's queue, and confirms that by
+    /// accepting. Without a `position`, it removes the client from the queue. Either way, the node
     /// briefly reserves a free key for the first waiter in the queue, and notifies that waiter
     /// (R18).
     Release {
@@ -161,8 +163,8 @@ impl Op {
     /// Returns `true` if this is a repair, with which a holder writes its token again on a node
     /// that has lost it (R22).
     ///
-    /// A repair is an acquire without a fence, which also takes a key that is reserved for a
-    /// waiter. It is safe to run it as any other acquire. Do not count it as an attempt.
+    /// A repair is an acquire without a fence. It takes the key even if the key is reserved for a
+    /// waiter. It is safe to run a repair like any other acquire. Do not count it as an attempt.
     #[must_use]
     pub const fn is_repair(&self) -> bool {
         matches!(self, Self::Acquire { ttl, .. } if ttl.is_of_repair())
@@ -210,8 +212,8 @@ pub enum Reply {
 pub struct Hints {
     /// The first four bytes of the token that has caused a rejection, as a big-endian number.
     pub holder: Option<u32>,
-    /// The key already had this acquire's token, or the reply does not rule that out. The node may
-    /// then be the same server as another node, whose acquire has set the key.
+    /// The key already had this acquire's token, or the reply does not rule that out. Two nodes may
+    /// then be the same server: the acquire sent to the other node may have set the key.
     pub may_have_had_token: bool,
     /// The wall clock of a node that has rejected an acquire, in milliseconds since 1970.
     pub node_millis: Option<u64>,

@@ -38,16 +38,17 @@ pub const WORKER_IDLE: Duration = Duration::from_secs(6);
 /// send.
 pub const WORKER_HELD_IDLE: Duration = Duration::from_secs(60);
 /// An invocation of a Cloudflare Worker may use only its own connections. To find them, the client
-/// probes recent invocations for the one that is running, up to this many. Each probed invocation
-/// adds about 20 µs to the first command of another invocation.
+/// probes up to this many recent invocations to see which is running. Each probe adds about 20 µs
+/// to the running invocation's first command.
 pub const WORKER_INVOCATIONS: usize = 64;
 /// The bounds of the exponential backoff for a Cloudflare Worker's reconnects. Each connection may
 /// count towards Cloudflare's limit on subrequests, so an invocation backs off from its second
 /// failed connection on.
 pub const WORKER_MIN_PAUSE: Duration = Duration::from_millis(100);
 pub const WORKER_MAX_PAUSE: Duration = Duration::from_secs(2);
-/// How long a Cloudflare Worker's handshakes with a distant server are assumed to take. A command's
-/// timeout counts as short if it is less than this.
+/// How long a Cloudflare Worker's handshakes with a distant server are assumed to take. If a
+/// command with a shorter timeout times out during a handshake, the error suggests a longer node
+/// timeout.
 pub const WORKER_HANDSHAKES: Duration = Duration::from_secs(1);
 /// The timeout of a recipe's last reads in an outage. It is below [`WORKER_HANDSHAKES`] on purpose:
 /// a Worker takes such a short timeout as a sign that the wait is ending, and cuts its reconnect

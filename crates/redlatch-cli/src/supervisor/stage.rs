@@ -24,8 +24,8 @@ use crate::config::Settings;
 /// default.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
-/// The stop margin is at most a third of the ttl. The lock is renewed when two thirds are left, so
-/// the command is never stopped while renewals succeed.
+/// Limits the stop margin to a third of the ttl. The lock is renewed when two thirds are left, so
+/// the remaining time never falls to the stop margin while renewals succeed.
 const MAX_MARGIN_DIVISOR: u32 = 3;
 
 /// How long the lock may be held, and when the command has to be stopped before it is lost.

@@ -15,8 +15,8 @@ const MAX_EVENTS: usize = 16;
 /// One lock on one resource, with its own connections. For more than one, use an [`Endpoint`].
 ///
 /// Unlike an endpoint, it releases a lost lock automatically. If other threads work with a copy of
-/// the lease, update that copy before you send anything. Otherwise the release can let another
-/// client in while those threads still rely on the lock.
+/// the lease, update that copy before you send the client's output to the nodes. That output may
+/// contain the release, which can let another client in while those threads still rely on the lock.
 #[deprecated(since = "0.1.4", note = "use `Endpoint`, which has any number of locks")]
 pub struct Client {
     endpoint: Endpoint,

@@ -38,8 +38,8 @@ const OVERTIME: Duration = Duration::from_secs(1);
 /// # In a busy service
 ///
 /// - Calls for the same lock queue locally, and only the first is sent to the nodes. Each call
-///   keeps its wait and its position among other clients' waiters. Readers and calls with a limit
-///   on attempts skip this queue.
+///   keeps its own wait timeout, and its queue position relative to other clients' waiters. Readers
+///   and calls with a limit on attempts skip the local queue.
 /// - Bursts queue too. The endpoint runs 4 to 512 attempts at a time, as many as its link carries
 ///   without delay. The oldest call normally goes first. While callers are cancelling queued calls,
 ///   the newest goes first, because the oldest would probably be cancelled next. Renewals and
@@ -50,19 +50,19 @@ const OVERTIME: Duration = Duration::from_secs(1);
 ///
 /// # When connections fail
 ///
-/// With byte streams, the endpoint replaces a connection that has died or stalls, during the call.
-/// An acquire without retries fails if the other side resets the connection. After a failover, it
-/// reconnects on `READONLY` or `MASTERDOWN`, at most once a second. A release waits for an
+/// With byte streams, the endpoint replaces a dead or stalled connection during the call. An
+/// acquire without retries fails if the other side resets the connection. After a failover, the
+/// endpoint reconnects on `READONLY` or `MASTERDOWN`, at most once a second. A release waits for an
 /// unavailable node, so it takes the node timeout if a majority is down.
 ///
 /// A request transport must reconnect itself. With such a transport, a release waits for an
 /// unavailable node only if that node replies with a transient error, such as `LOADING`. After a
 /// transport error, the release fails and is retried in the background.
 ///
-/// Suppose that a restart has lost the key, and broken the connection. The release can report that
-/// loss only if the connection failed before the reply to `AUTH` or `SELECT`. Until that reply, the
-/// endpoint sends no lock commands. If the connection failed later, a missing key proves nothing:
-/// an earlier try of the release may have deleted it.
+/// Suppose that a node's restart has lost the key, and broken the connection. The release can
+/// report that loss only if the connection failed before the reply to `AUTH` or `SELECT`, because
+/// the endpoint sends no lock commands until that reply. If the connection failed later, a missing
+/// key proves nothing: an earlier try of the release may have deleted it.
 pub struct Endpoint {
     nodes: Vec<Node>,
     quorum: Quorum,
@@ -294,15 +294,16 @@ impl Endpoint {
     }
 
     /// Takes over a lock from [`hand_over`](Self::hand_over), `redlatch acquire` or the npm
-    /// package, as a line or as JSON. It contacts no node, so the nodes and the key prefix must be
-    /// those of the previous owner. The ttl comes from the text; the time allowed for renewals
-    /// restarts.
+    /// package, as a line or as JSON. The nodes and the key prefix must match the previous owner's.
+    /// This method contacts no node, so it cannot check that. The ttl comes from the text; the time
+    /// allowed for renewals restarts.
     ///
     /// The lock has its [`outcome`](Self::outcome) immediately, without [`Event::Granted`]. A lease
     /// that was already released still looks held: confirm it with [`extend`](Self::extend).
     ///
-    /// The wall clocks of both machines must agree to within the drift margin, which this method
-    /// subtracts once more. `random` must be new each time.
+    /// The wall clocks of both machines must agree to within the drift margin. To allow for their
+    /// difference, this method subtracts that margin from the lease's validity a second time.
+    /// `random` must be new each time.
     ///
     /// # Errors
     /// If the text is not the lease of one resource, or the lease has ended.
@@ -377,7 +378,7 @@ impl Endpoint {
     /// been unresponsive for a node timeout. A program should wait for this before it exits.
     ///
     /// If the release of a lease needs a node that refuses connections or is temporarily unable to
-    /// write, that node gets a node timeout too (R21).
+    /// write, the endpoint also waits up to a node timeout for that node (R21).
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.requests.releases_awaited_until(self.now).is_none()
