@@ -37,8 +37,8 @@ impl Drop for Lingering {
         with_count(|Count { period, locks }| {
             if period.load(Relaxed) == self.period {
                 // Saturate, because the count may have been reset although the period is the same.
-                // A request whose clock lags can switch the count to the previous period, and the
-                // next request switches it back.
+                // A request whose clock lags can switch to the previous period, and the next
+                // request switches back. Each switch resets the count to 0.
                 locks.store(locks.load(Relaxed).saturating_sub(1), Relaxed);
             }
         });

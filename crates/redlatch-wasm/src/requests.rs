@@ -58,8 +58,8 @@ pub(crate) fn spread(
     others: u32,
     is_metered: bool,
 ) -> (Retry, u32) {
-    // Don't spread a call that makes a single attempt. After a split vote, even that attempt is
-    // repeated, and the repeat must not be delayed.
+    // If the call makes a single attempt, don't spread retries over the wait. Even such a call
+    // retries after a split vote, and that retry must not be delayed.
     if wait.is_zero() || max_attempts == Some(NonZeroU32::MIN) {
         return (Retry::never(), MAX_REQUESTS.saturating_sub(others));
     }
@@ -71,8 +71,8 @@ pub(crate) fn spread(
 }
 
 /// Returns the command budget for a call whose `delay` between attempts was set by the application.
-/// `is_counted` means that it has also set the number of attempts, in which case the budget is
-/// unlimited (`u32::MAX`).
+/// `is_counted` means that the application has also set the number of attempts, in which case the
+/// budget is unlimited (`u32::MAX`).
 pub(crate) fn for_delay(wait: Duration, nodes: u32, delay: Duration, is_counted: bool) -> u32 {
     let attempts = u32::try_from(millis(wait) / millis(delay).max(1) + 1).unwrap_or(u32::MAX);
     if is_counted { u32::MAX } else { commands(attempts, nodes).max(MAX_REQUESTS) }

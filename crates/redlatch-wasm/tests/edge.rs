@@ -345,8 +345,9 @@ async fn ten_checks_beside_a_hung_node_leave_no_request_open() {
         }
         assert_ne!(open(), 0);
 
-        // Wait for the request to be aborted. The abort takes two consecutive timers, so use two
-        // here as well. If the event loop stalled, a single timer would fire between those two.
+        // Wait for the request to be aborted. The client aborts it after two consecutive timers, so
+        // use two here as well. If the event loop stalled, a single timer would fire between the
+        // client's two timers, before the abort.
         let node_timeout =
             js("new Promise((end) => setTimeout(() => setTimeout(end, 50), 1550))").0;
         wasm_bindgen_futures::JsFuture::from(Promise::from(node_timeout)).await.unwrap();

@@ -143,10 +143,11 @@ impl Builder {
     /// during an outage, the client frees the lock within 2 s of the node's recovery; a longer
     /// [`connect_timeout`](Self::connect_timeout) can add to that time.
     ///
-    /// While a node is down, up to 4,096 finished locks wait to delete their keys there. Beyond
-    /// that limit, keys on an unavailable minority are left to expire by their ttl. Another 4,096
-    /// entries are reserved for failed attempts that may block a majority. A client that is dropped
-    /// leaves its keys to expire on a minority that is down, or slower than the node timeout.
+    /// While a node is down, the client keeps retrying the release there for up to 4,096 finished
+    /// locks. Beyond that limit, keys on an unavailable minority are left to expire by their ttl.
+    /// The limit is 4,096 higher for failed attempts whose keys may block a majority. If the client
+    /// is dropped while a minority of the nodes is down, or slower than the node timeout, its keys
+    /// on those nodes are left to expire.
     ///
     /// # Sentinels
     ///
@@ -156,17 +157,17 @@ impl Builder {
     /// 1. The highest *epoch*, which is Sentinel's count of failovers, wins. Among equal epochs,
     ///    the primary that most sentinels name wins. If one sentinel does not show its epoch, all
     ///    epochs count as equal.
-    /// 2. A majority of the listed sentinels overrules a sentinel whose server is a replica, or has
-    ///    been unresponsive for 3 s.
+    /// 2. A majority of the listed sentinels overrules a sentinel if the server that it names is a
+    ///    replica, or has been unresponsive for 3 s.
     /// 3. A running client changes its server only if a majority agrees, or for a live primary with
     ///    a higher epoch. Without epochs, it also follows sentinels that have just switched to
     ///    another primary.
     /// 4. Before it connects, a client waits for all sentinels, but at most 200 ms after the first
     ///    reply, and 20 ms after a majority agrees.
     ///
-    /// So a leftover sentinel with a higher epoch and no live primary blocks locking for 3 s when
-    /// that sentinel starts. It also blocks new clients for as long as the other sentinels are not
-    /// a majority.
+    /// For example, suppose that a leftover sentinel starts with a higher epoch, and names a
+    /// primary that is down. It wins by rule 1, and blocks locking for 3 s, until rule 2 overrules
+    /// it. It also blocks new clients for as long as the other sentinels are not a majority.
     ///
     /// # Example
     ///
@@ -465,9 +466,9 @@ impl Builder {
     /// Disables batching. By default, the commands of locks that are ready at the same moment go to
     /// a standalone server in one script.
     ///
-    /// The client notices a proxy that spreads keys over several servers by their hashes. Disable
-    /// batching behind a proxy that chooses the server by the *prefix* of a key and forwards
-    /// `INFO`: that proxy would run a batch on the server of its first key.
+    /// The client detects a proxy that shards keys by their hashes, and sends it no batches. It
+    /// cannot detect a proxy that shards by key *prefix* and forwards `INFO`. Disable batching
+    /// behind such a proxy, which would run a whole batch on the server of the batch's first key.
     ///
     /// A batch has up to 64 commands, and the client never waits to fill one. If a node rejects a
     /// batch, the client resends its commands separately. Your own connections and transports never

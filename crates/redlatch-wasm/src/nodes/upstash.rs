@@ -113,12 +113,12 @@ impl Upstash {
         self
     }
 
-    /// Uses this instead of the global `fetch`: an object with the method `fetch`, such as the
-    /// binding `env.service("PROXY")?` of a Worker, or a JavaScript function.
+    /// Replaces the global `fetch`. Pass a JavaScript function, or an object with the method
+    /// `fetch`, such as the binding `env.service("PROXY")?` of a Worker. Building the client fails
+    /// for any other value.
     ///
-    /// The function receives a URL and options, and must respect their `signal`. The URL still
-    /// identifies the node, so each node needs a different URL. Building the client fails for any
-    /// other value.
+    /// The function receives a URL and options, and must respect `options.signal`. The URL still
+    /// identifies the node, so each node needs a different URL.
     #[must_use]
     pub fn fetch(mut self, fetch: impl AsRef<JsValue> + Send + Sync + 'static) -> Self {
         self.proxy.set_fetch(fetch);

@@ -278,8 +278,8 @@ impl Runtime for World {
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
         // Set bit 62, so that the token never begins with eight zeros. A node that rejects an
-        // acquire reports the first eight hex digits of the holder's token, and reports 0 if the
-        // key's value is not a token.
+        // acquire reports the first eight hex digits of the holder's token, and eight zeros would
+        // read as 0, which means that the key's value is not a token.
         bytes[..8].copy_from_slice(&((seed::first_seed() + self.number()) | 1 << 62).to_be_bytes());
         let end = bytes.len() - 8;
         bytes[end..].copy_from_slice(&(seed::first_seed() + self.number()).to_be_bytes());

@@ -133,11 +133,13 @@ impl Link {
 
     /// Returns `true` if the next link holds its commands back until it has authenticated.
     ///
-    /// This starts when a failed link is replaced before its backoff has ended, and lasts until a
-    /// link connects successfully. It prevents a reconnect loop. An acquire that is pipelined
-    /// behind the authentication may have run even if the connection then fails. So it needs a
-    /// release, and that release may skip the backoff. The connection for that release would then
-    /// carry the next acquire, and so on.
+    /// Links start to hold commands back when a failed link is replaced before its backoff has
+    /// ended, and stop once a link connects successfully.
+    ///
+    /// This prevents a reconnect loop. An acquire that is pipelined behind the authentication may
+    /// have run even if the connection then fails. That acquire needs a release, which may skip the
+    /// backoff and open a new connection. The next acquire would be pipelined on the new
+    /// connection, and would need a release in turn.
     fn next_awaits_auth(&self) -> bool {
         let Some(failed_at) = self.failed_at.get() else { return false };
         steady() < *failed_at + self.backoff || self.writes_from == Step::Reply
@@ -150,10 +152,10 @@ impl Link {
     }
 
     pub(super) fn takes(&self, purpose: Purpose, timeout: Duration) -> bool {
-        // Cap the backoff at `LAST_BACKOFF` for the last attempt or read of a wait. The end of the
-        // wait shortens that command's timeout, so a timeout below `WORKER_HANDSHAKES` identifies
-        // it. With a long backoff, that command would fail without reconnecting, even if the node
-        // has recovered.
+        // Cap the backoff at `LAST_BACKOFF` for the last attempt or read of a wait. With a long
+        // backoff, that command would fail without reconnecting, even if the node has recovered.
+        // The wait's deadline shortens the timeout of its last command, so treat any timeout below
+        // `WORKER_HANDSHAKES` as the sign of a last command.
         let is_unreachable = self.error.get().is_some() && self.refusal.get().is_none();
         let is_last_chance =
             matches!(purpose, Purpose::Acquire | Purpose::Other) && timeout < WORKER_HANDSHAKES;
@@ -366,9 +368,9 @@ impl Link {
     }
 
     /// Converts a reply into the command's result. After failed authentication, every command gets
-    /// the authentication error, except for a release that succeeded or got `NOSCRIPT`. A server
-    /// may still run commands as its default user, and the caller needs the `NOSCRIPT` to resend
-    /// the release with the script's source.
+    /// the authentication error, except for a release that succeeded or got `NOSCRIPT`. A release
+    /// can succeed because the server may still run commands as its default user. The caller needs
+    /// to see `NOSCRIPT` to resend the release with the script's source.
     fn reply_of(&self, purpose: Purpose, frame: Frame) -> Result<Value, NodeError> {
         let has_failed = matches!(&frame, Frame::Error(text) if !text.starts_with("NOSCRIPT"));
         match self.refusal.get() {
