@@ -93,9 +93,11 @@ impl Builder {
     /// Creates a client like [`build_fake`](Self::build_fake) that runs on the current runtime and
     /// uses its clock. If the clock is paused, locks are granted, renewed and lost in virtual time.
     ///
-    /// The other fakes reply from their own thread, so a paused clock jumps past their replies. Use
-    /// no other kind of client on this runtime. For the blocking API, use `build_fake`: a paused
-    /// clock does not advance while `spawn_blocking` runs, so a wait there would never end.
+    /// Use no other kind of client on this runtime. A client from `Redlatch::fake` or `build_fake`
+    /// replies from its own thread, and a paused clock jumps ahead without waiting for the reply.
+    ///
+    /// For the blocking API, use `build_fake` instead of this method: a paused clock does not
+    /// advance while `spawn_blocking` runs, so a wait there would never end.
     ///
     /// ```
     /// use redlatch::Redlatch;
@@ -125,7 +127,7 @@ impl Builder {
     }
 
     /// Creates a client like [`Redlatch::fake`], with the settings of this builder. Its nodes are
-    /// replaced by nodes in memory. The [`Fake`] names resources without the key prefix.
+    /// replaced by nodes in memory. Pass resource names to the [`Fake`] without the key prefix.
     ///
     /// # Errors
     /// [`Error::Invalid`] if options contradict each other, [`Error::System`] if no thread can be

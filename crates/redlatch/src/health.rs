@@ -395,10 +395,10 @@ impl Prober<'_> {
                 return Some(unreachable_problem(&error));
             }
 
-            // Find out whether the ACL has denied the key or the command. The error for a denied
-            // key contains "key", but so may the error for a denied command: it includes the user
-            // name, which may be `valkey`. Only that second error contains " to run ", so exclude
-            // it. See `getAclErrorMessage` in `acl.c` of Redis 7.2.4.
+            // Find out whether the ACL has denied the key or the command. Searching for "key" is
+            // not enough: the error for a denied command includes the user name, which may be
+            // `valkey`. So also exclude errors with " to run ", which appears only for a denied
+            // command. See `getAclErrorMessage` in `acl.c` of Redis 7.2.4.
             let names_key = error.text.contains("key") && !error.text.contains(" to run ");
             let is_about_key = error.text.starts_with("NOPERM") && names_key;
             let error = error.to_string();

@@ -99,8 +99,9 @@
 //!   certificates, so your own connections would fail. Without them, `rediss://` uses the TLS that
 //!   you chose for redis-rs.
 //! - `tls-no-provider`: the same, but it neither enables nor installs a provider. Use it with
-//!   `default-features = false` if your program uses rustls with `aws-lc-rs`: beside `ring`, your
-//!   own `ClientConfig::builder()` would panic. Call `install_default` on your provider first.
+//!   `default-features = false` if your program uses rustls with `aws-lc-rs`. If `ring` were
+//!   enabled too, your own `ClientConfig::builder()` would panic. Call `install_default` on your
+//!   provider first.
 //! - `cluster`: `redis+cluster://` URLs, for a Redis Cluster as one node.
 //! - `tracing`: a span for each lock, and events for locks and connections.
 //! - `metrics-0_25`: counters, gauges and histograms for version 0.25 of the `metrics` crate.

@@ -1,15 +1,16 @@
 //! Metrics, for any recorder of the [`metrics`](https://docs.rs/metrics) crate.
 //!
 //! Enable the feature for the version of `metrics` that your recorder uses: `metrics-0_25` for
-//! 0.25, as in `metrics-exporter-prometheus` 0.19, or `metrics` for 0.24. A recorder for another
-//! version compiles, and stays empty. With both features, clients record to both versions.
+//! 0.25, as in `metrics-exporter-prometheus` 0.19, or `metrics` for 0.24. If the versions differ,
+//! your program compiles, but the recorder receives none of these metrics. With both features,
+//! clients record to both versions.
 //!
 //! A client uses the recorder that is installed when it is created, so install yours first. To give
 //! a client its own recorder, create it within `metrics::with_local_recorder`.
 //!
-//! The number of labels is limited: they are the names of nodes and the values in [`ALL`].
-//! Resources are not among them, because an application may have any number; use the spans of the
-//! feature `tracing` to see resources.
+//! Label cardinality is bounded: the only label values are node names and the values in [`ALL`].
+//! Resources are not used as labels, because an application may have any number of them. To see
+//! resources, use the spans of the feature `tracing`.
 //!
 //! For histograms, recorders such as the Prometheus exporter need bucket bounds:
 //!

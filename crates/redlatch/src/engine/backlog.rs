@@ -13,15 +13,15 @@ use crate::node::LockId;
 
 /// The maximum number of extensions and releases in flight.
 ///
-/// No acquire starts while this limit is reached. So the limit exceeds the largest window, which is
-/// the maximum number of acquires in flight. Otherwise, releasing the locks of one full window
-/// would reach the limit, and hold up the next acquires. With a much higher limit, commands would
-/// time out on a slow link.
+/// The limit must exceed the largest window, which is the maximum number of acquires in flight.
+/// Otherwise, releasing the locks of one full window would reach the limit, and no new acquire
+/// starts while the limit is reached. With a much higher limit, commands would time out on a slow
+/// link.
 const MAX_HOLDERS: usize = 600;
 /// When many calls of one client wait for the same lock, only this many contact the nodes.
 ///
-/// The others wait in the client, and move up as earlier waiters leave. They still join the nodes'
-/// queues early enough to keep their queue positions, because a position also counts the time that
+/// The others wait in the client, and move up as earlier waiters leave. They don't lose their queue
+/// positions: they join the nodes' queues early enough, and a position also counts the time that
 /// the call has waited in the client.
 const MAX_ACTIVE_WAITERS: usize = 16;
 

@@ -280,9 +280,9 @@ impl Runner {
         // On a multi-thread runtime, spawn the scheduler pass, so that the caller's own task does
         // not yield. After a `yield_now`, the tokio worker wakes the task itself, which puts the
         // task into the worker's LIFO slot (`Context::defer` and `schedule_local` in
-        // `multi_thread/worker.rs`, 1.54). If the worker first runs another task that blocks, no
-        // other worker can steal ours, and the caller would stall although its result is ready.
-        // `flush_lifo_slot` says when this workaround can be removed.
+        // `multi_thread/worker.rs`, 1.54). No other worker can steal a task from that slot. So if
+        // the worker first ran another task that blocks, the caller would stall although its result
+        // is ready. `flush_lifo_slot` says when this workaround can be removed.
         match multi_thread_runtime() {
             Some(runtime) => drop(runtime.spawn(pass)),
             None => pass.await,

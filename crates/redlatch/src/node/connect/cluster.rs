@@ -147,7 +147,8 @@ impl Connector {
         let mut cluster = redis::cluster::ClusterClientBuilder::new([seed.clone()])
             // Allow each server only half of our `timeout`. redis-rs 1.8.5 waits out the whole
             // `connection_timeout` for a hung server (`connect_and_check` in
-            // `cluster_handling/async_connection/mod.rs`), and needs time to connect to the others.
+            // `cluster_handling/async_connection/mod.rs`). The other half leaves it time to connect
+            // to the remaining servers.
             .connection_timeout(timeout / 2)
             .min_retry_wait(RETRY_WAIT_MS.0)
             .max_retry_wait(RETRY_WAIT_MS.1)
