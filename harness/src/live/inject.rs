@@ -138,9 +138,9 @@ pub(super) fn is_reading(command: &Command) -> bool {
 
 /// Returns `true` if any of these faults may have taken effect.
 ///
-/// A pause, a cut or a delay yields `true` even without evidence: it only delays commands, which
-/// shows only in the command log. So the caller must check that the clients have sent commands to
-/// the fault's target.
+/// A pause, a cut or a delay yields `true` even without evidence. Such a fault only delays
+/// commands, and that effect is visible only in the command log. So the caller must check that the
+/// clients have sent commands to the fault's target.
 pub(super) fn has_fired(faults: &[Fault], records: &[FaultRecord]) -> bool {
     let has_evidence = records.iter().any(|record| record.evidence.is_some());
     has_evidence || faults.iter().any(shows_only_in_command_log)
@@ -201,7 +201,7 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
     let injection = Injection::new(&context, index, fault);
     let result = injection.run().await;
     // Tell a waiting rehearsal that it can go on, in case the fault was instantaneous or has
-    // failed. A fault with a duration has already done so when it took effect.
+    // failed. A fault with a duration already notified the rehearsal when it took effect.
     injection.announce_in_effect();
     let ended = context.recorder.now();
     let has_moved_clocks = injection.has_moved_clocks.into_inner();

@@ -21,8 +21,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// Puts a link between each of `clients` clients and each node; the times of the log are
-    /// counted from `origin`.
+    /// Starts a link between each client and each node. `clients` is the number of clients. Times
+    /// in the log are counted from `origin`.
     ///
     /// # Errors
     ///

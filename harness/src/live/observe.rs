@@ -50,9 +50,10 @@ const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(20);
 /// joined elements of a hash or a set, or the name of any other type.
 ///
 /// If a client has a key prefix, it appends that prefix to the names of the marker and the
-/// quarantine key. Adapters do not report the prefix separately. But each lock's key begins with
-/// it, so `ARGV[1]` is the full key of a lock, and the script tries each prefix of that key until
-/// it finds a marker. The rest of `ARGV`, if present, has the database of each watched key.
+/// quarantine key. Adapters do not report the prefix, so the script has to find it. Each lock's key
+/// begins with the prefix, and `ARGV[1]` is the full key of one lock. The script tries each prefix
+/// of `ARGV[1]` until it finds a marker. The rest of `ARGV`, if present, has the database of each
+/// watched key.
 const POLL_SCRIPT: &str = "
     local seen = {}
     for i = 3, #KEYS do

@@ -21,8 +21,8 @@ use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, t
 pub const VERSION: u32 = 1;
 /// The maximum length of a run, before scaling. Most runs take two seconds.
 pub(super) const MAX_RUN: Duration = Duration::from_secs(180);
-/// The lowest clock drift that calculations use. With this drift, a clock runs at a tenth of the
-/// true speed. The limit is needed because they divide by the speed, which must not be zero.
+/// The lower bound for clock drift in calculations: a clock that runs at a tenth of the true speed.
+/// The calculations divide by the clock's speed, so that speed must not be zero.
 pub(super) const MIN_RATE_PPM: i32 = -900_000;
 /// The speed of a true clock, in parts per million.
 pub(super) const TRUE_SPEED_PPM: f64 = 1e6;

@@ -237,8 +237,8 @@ fn judge_reservation(record: &ScaledRecord<'_>, kept: &Kept, client: usize) -> O
     })
 }
 
-/// Returns how long a reservation may last. A slow clock prolongs a reservation by the same factor
-/// as a lock.
+/// Returns how long a reservation may last. If a node's clock is slow, reservations last longer by
+/// the same factor as lock keys do.
 fn max_reservation_lifetime(record: &ScaledRecord<'_>) -> Duration {
     let ttl_on_slowest_node = record.max_keep.as_secs_f64();
     let nonzero_ttl = record.ttl.as_secs_f64().max(f64::EPSILON);

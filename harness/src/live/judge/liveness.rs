@@ -51,8 +51,9 @@ pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &H
         // The application kept using the lock, so the report was due by the deadline.
         Some(reported_at) if is_required && reported_at <= deadline => LossReport::InTime,
         _ if is_required => LossReport::LateOrMissing,
-        // The application stopped using the lock before the deadline, perhaps because it got this
-        // report. So count a report that followed the expiry as in time.
+        // The application stopped using the lock before the deadline, so no report was required.
+        // But the report may be the reason why it stopped, so count a report that followed the
+        // expiry as in time.
         Some(reported_at) if reported_at > expiry => LossReport::InTime,
         _ => LossReport::NotRequired,
     }
@@ -217,9 +218,10 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
 /// Returns `true` if `key` may come from a *repair*. In a repair, a node that has lost the key
 /// rejects an extension (here `grant`), and the holder then writes the key to that node again.
 ///
-/// A loss report is false only if a majority still stores the key, and a repaired key must not
-/// count towards that majority. A delayed repair can arrive after another client has held the lock,
-/// so the holder is right to ignore that node until the node has accepted another extension.
+/// A loss report is false only if a majority still stores the key. A repaired key must not count
+/// towards that majority, because a delayed repair can arrive after another client has held the
+/// lock. The holder is therefore right to ignore a repaired node until that node has accepted
+/// another extension.
 fn may_be_repaired(record: &ScaledRecord<'_>, acquire: &Acquire, grant: Grant, key: &Kept) -> bool {
     let is_extension = grant.requested_at > acquire.asked;
 

@@ -230,8 +230,8 @@ impl ContainerNode {
 
     /// Sets `Home::started` to the container's start time, as Docker reports it.
     ///
-    /// `Home::prepare` has set it to the time of that call, but a container starts noticeably
-    /// later. libfaketime counts drift from the real start.
+    /// libfaketime counts drift from the real start of the server. `Home::prepare` records only the
+    /// time at which it was called, and a container starts noticeably later.
     fn record_start_time(&self, state: &mut State) -> Result<(), NodeError> {
         if let Some(started) = self.container.start_time()? {
             state.home.started = started;
@@ -393,9 +393,9 @@ struct Container {
     node_name: String,
     id: String,
     engine: Engine,
-    /// The testcontainers handle, which only `remove` and `quote_output` need. It is `None` while
-    /// one of them has moved it to the engine's thread, where a call has to own its data.
-    /// `quote_output` puts it back.
+    /// The testcontainers handle, which only `remove` and `quote_output` need. Both take it out,
+    /// leaving `None`, because a task on the engine's thread has to own its data. `quote_output`
+    /// puts it back afterwards.
     handle: Mutex<Option<ContainerAsync<GenericImage>>>,
 }
 

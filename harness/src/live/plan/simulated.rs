@@ -358,9 +358,9 @@ fn simulated_kind(fault: &Fault) -> FaultKind {
         (FaultKind::DropReply | FaultKind::ResetReply, _) => {
             FaultKind::Cut { direction: Direction::Replies }
         }
-        // In the simulator, `Refuse` makes a node reply with errors to all clients. It therefore
-        // cannot cut off a single client, so use `Cut` for that. It does suit the next arm, in
-        // which a node grants no lock to any client.
+        // In the simulator, `Refuse` makes a node reply with errors to all clients, so use `Cut` to
+        // cut off a single client. `Refuse` does suit `ReadOnly` and `OccupyKey` below, because
+        // with those faults a node grants no lock to any client.
         (FaultKind::Refuse, Target::Client(_) | Target::Link(..)) => {
             FaultKind::Cut { direction: Direction::Both }
         }

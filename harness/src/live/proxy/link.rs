@@ -151,8 +151,8 @@ impl Link {
 
     /// Holds all traffic in `direction`, on all connections. `None` ends the cut.
     ///
-    /// Held data then arrives, as after a TCP retransmission. Cutting only one direction emulates a
-    /// half-open connection.
+    /// When the cut ends, the held data arrives, as after a TCP retransmission. Cutting only one
+    /// direction emulates a half-open connection.
     pub fn cut(&self, direction: Option<Direction>) {
         self.shared.cut.send_replace(direction);
     }

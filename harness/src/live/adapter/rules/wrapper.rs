@@ -100,8 +100,8 @@ const SHARED: &str = "--shared";
 /// How long to watch a waiting command, to confirm that it does not start.
 const WATCH_TIME: Duration = Duration::from_secs(1);
 
-/// Lets two readers share a lock while a node is killed. A writer has to wait for both, and a third
-/// reader for the writer.
+/// Checks that two readers can share a lock, even if a node is killed between their acquires. A
+/// writer has to wait for both readers, and a third reader has to wait for the writer.
 ///
 /// `reader` is a wrapper as for `orphans`, with `--shared`. The writer is the
 /// same without that flag.
