@@ -1,8 +1,8 @@
 //! Draws the candidate faults. A random plan then takes a few of them.
 //!
-//! Two things limit them. The nodes must support a fault (`node::Ability`): the harness cannot kill
-//! a user's own server, for example. And the client must have the features to survive it
-//! (`adapter::Ability`): without fencing tokens, for example, no lock survives a paused holder.
+//! Two things limit the candidates. The nodes must support a fault (`node::Ability`): the harness
+//! cannot kill a user's own server, for example. And the client must have the features to survive
+//! it (`adapter::Ability`): without fencing tokens, for example, no lock survives a paused holder.
 
 use std::ops::RangeInclusive;
 

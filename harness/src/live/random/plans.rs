@@ -32,8 +32,8 @@ const MIN_CLIENTS: u8 = 2;
 /// With three or more nodes, half of the plans make a node hang for longer than a call may take,
 /// and require that locks are still granted.
 ///
-/// Shrinking leaves out faults and clients. A plan takes seconds on real servers, so it does not
-/// search for the shortest durations.
+/// Shrinking leaves out faults and clients. It does not search for the shortest durations, because
+/// each plan takes seconds to run on real servers.
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn plans(sizes: Sizes) -> Plans {
@@ -163,7 +163,8 @@ impl Plans {
 /// Returns `true` if `fault` may be prolonged until the hang of a node ends. It must be a lasting
 /// fault, such as a cut, and must not target a client, because all clients have to keep working.
 ///
-/// A lasting fault is recognized by its duration: no other fault is drawn with one above the ttl.
+/// A lasting fault is recognized by its duration: no other fault is drawn to last longer than the
+/// ttl.
 fn can_accompany_hang(fault: &Fault, ttl_ms: u32) -> bool {
     fault.for_ms > ttl_ms && !matches!(fault.target, Target::Client(_))
 }

@@ -147,8 +147,8 @@ impl Subject {
     }
 
     /// Runs each scenario that applies to the client and the servers, two at a time. That takes a
-    /// minute or two, so it writes each verdict and its warnings to standard error. It also names
-    /// the scenarios and rules that it leaves out.
+    /// minute or two, so this method shows its progress: it writes each verdict and its warnings to
+    /// standard error. It also names the scenarios and rules that it leaves out.
     ///
     /// # Errors
     /// As [`check`](Self::check). The error lists each scenario that has not passed.

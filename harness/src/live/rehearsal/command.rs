@@ -1,8 +1,8 @@
 //! Implements `redlatch-harness rehearse`, which runs a user's program against failing Redis nodes.
 //!
 //! The program, often a test suite, reaches the nodes through proxies and reports nothing to the
-//! harness. So the harness infers its locks and their holders from the program's commands and the
-//! keys.
+//! harness. So the harness infers the locks and their holders from the program's commands and from
+//! the keys on the nodes.
 //!
 //! A *round* injects the plan's faults once, and rounds repeat until the program exits. A worker
 //! here is a part of the program that takes locks, such as a thread.

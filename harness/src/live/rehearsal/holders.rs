@@ -135,9 +135,10 @@ impl<'a> Holders<'a> {
 
     /// Returns the first overlap that proves a bug in the lock, or else the first of any kind.
     ///
-    /// `excused_since` is the time from which a fault may have destroyed the lock. An overlap that
-    /// begins at or after that time is blamed on the fault. With `None`, none is. Any other overlap
-    /// is blamed on the lock, unless the program may have removed the key on purpose.
+    /// `excused_since` is the time from which a fault may have destroyed the lock, or `None` if no
+    /// such fault was injected. An overlap that begins at or after that time is blamed on the
+    /// fault. Any other overlap is blamed on the lock, unless the program may have removed the key
+    /// on purpose.
     pub(super) fn find_overlap(
         &self,
         keys: &[String],

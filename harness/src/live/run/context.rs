@@ -58,7 +58,7 @@ impl Context {
     /// Returns the checks that were left out.
     pub(super) fn skipped_checks(&self) -> Vec<Skipped> {
         // Don't report missing keys after a failed warm-up: a client that got no lock cannot have
-        // any.
+        // any keys.
         let of_keys = self.keys.skipped().filter(|_| self.warm_up_error.is_none());
         of_keys.into_iter().chain(self.skipped_trials.iter().cloned()).collect()
     }

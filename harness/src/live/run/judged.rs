@@ -234,8 +234,8 @@ impl Judged {
     }
 }
 
-/// Selects the finding that the report illustrates. Prefers a finding of two holders, because its
-/// timeline is easier to read than that of the lost key that caused it.
+/// Selects the finding that the report illustrates. If a lost key has led to two holders, both are
+/// findings. Prefers the finding of two holders, because its timeline is easier to read.
 fn main_finding<'a>(findings: impl Iterator<Item = &'a Found>) -> Option<&'a Found> {
     findings.min_by_key(|found| found.finding.invariant != Invariant::Mutex)
 }

@@ -204,7 +204,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Starts the clients during a partition, in which each client reaches only a minority of the
-    /// nodes, and a different one.
+    /// nodes. Different clients reach different minorities.
     ///
     /// A client is allowed to wait for the other nodes, or to refuse to start without them.
     async fn spawn_clients_partitioned(
@@ -623,8 +623,8 @@ fn affects_grants_from(fault: &Fault) -> Duration {
     let start = millis(fault.at_ms);
     let FaultKind::Slow { by_us } = fault.kind else { return start };
 
-    // Add a round trip: an attempt that began just before the link became slow can be granted that
-    // much later.
+    // Add a round trip: an attempt that began just before the link became slow can be granted up to
+    // a round trip later, without being affected by the full delay.
     let round_trip = 2 * Duration::from_micros(by_us.into());
     start + round_trip
 }

@@ -103,8 +103,9 @@ impl FinishedRun<'_> {
         findings.extend_from_slice(&self.context.unsafe_commands);
         // `excessive_ttl` means that a node reported a far longer ttl than was requested. Always
         // report that in the scenario `calm`. In other scenarios, report it only if the judge has
-        // found a key that outlived its ttl (`KeyBeyondTtl`). A stall could explain that finding
-        // alone, but not the excessive ttl, which therefore proves that the client is at fault.
+        // found a key that outlived its ttl (`KeyBeyondTtl`). A stall could explain `KeyBeyondTtl`,
+        // but it cannot explain an excessive ttl. So `excessive_ttl` proves that the client is at
+        // fault.
         let has_kept_key = recorded.iter().any(|found| found.harm() == Harm::KeyBeyondTtl);
         if self.scenario.focus == Focus::Commands || has_kept_key {
             findings.extend(self.context.excessive_ttl.clone());

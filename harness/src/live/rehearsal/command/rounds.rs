@@ -522,8 +522,8 @@ impl VictimSearch {
             return None;
         }
 
-        // Delete the spare keys only if the holder keeps its majority without them. It is the fault
-        // that has to take the majority away.
+        // Delete the key from the spare nodes only if the holder keeps its majority without them.
+        // The holder has to lose its majority through the fault, not through this deletion.
         if self.can_do_without_spare_nodes(&values, &digest) {
             self.delete_from_spare_nodes(key, &digest)?;
         }

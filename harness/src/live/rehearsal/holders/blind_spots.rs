@@ -156,8 +156,8 @@ impl Lock<'_> {
     ///
     /// A *repair* must not count as a second grant. In a repair, a holder whose renewal finds its
     /// key missing on a node sets it again with `SET NX`. Over time it may repair every node, but
-    /// only a minority after each renewal. So the count for a value restarts at each script call
-    /// that contains the value.
+    /// only a minority after each renewal. So the count of repeated grants for a value restarts at
+    /// each script call that contains the value, since that call may be a renewal.
     fn repeats_value(&self) -> bool {
         let mut seen = HashSet::new();
         let mut repeats: Vec<&LoggedCommand> = Vec::new();

@@ -255,10 +255,10 @@ fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
         Ok(Outcome::Passed | Outcome::Note(_)) => return None,
         Ok(Outcome::LibraryBug(harm, excuse, seen)) => violation(rule, harm, excuse, story(&seen)),
         Ok(Outcome::SuspectedBug(harm, seen)) => warning(rule, harm, story(&seen)),
-        // The client does not support an op that the rule uses. If the rule needs a capability,
-        // this only means that the client has not declared it, so ignore the error. For any other
-        // rule, report the error below: without a declaration, the harness cannot tell an op that
-        // the client lacks from one that is broken.
+        // The client does not support an op that the rule uses. If the rule needs a capability, the
+        // client has simply not declared that capability, so ignore the error. For any other rule,
+        // report the error below: with no declaration to go by, the harness cannot tell a missing
+        // op from a broken op.
         Err(RuleError::Unsupported(_)) if rule.needs.is_some() => return None,
         Err(error) => {
             // If the error shows no bug in the library, for example because only the adapter is at
@@ -319,8 +319,9 @@ fn violation(rule: &Rule, harm: Harm, excuse: Excuse, story: String) -> Found {
     Found::new(finding, excuse).caused_by(Cause::Rule(rule.name))
 }
 
-/// Creates a warning that `rule` has revealed. The `Excuse` is arbitrary: it decides whether a run
-/// is repeated, and a warning never causes that. The rule itself has already had a second attempt.
+/// Creates a warning that `rule` has revealed. The `Excuse` is arbitrary: it only decides whether a
+/// run is repeated, and a run is never repeated for a warning. The rule itself has already had a
+/// second attempt.
 fn warning(rule: &Rule, harm: Harm, story: String) -> Found {
     violation(rule, harm, Excuse::ShortStall, story).only_suspected()
 }

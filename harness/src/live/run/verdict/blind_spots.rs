@@ -34,8 +34,8 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt>
         return Some(doubt);
     }
 
-    // Skip the remaining checks if the keys do not show which client owns them. Such a run would
-    // prove no more without stalls, so there is no point in repeating it.
+    // Skip the remaining checks if the keys do not show which client owns them. Even without
+    // stalls, such a run would prove nothing more, so there is no point in repeating it.
     if run.context.keys != Keys::Owned {
         return None;
     }
