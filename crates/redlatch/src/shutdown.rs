@@ -57,9 +57,9 @@ impl Redlatch {
 
     /// Like [`shutdown`](Self::shutdown), but holders get `within` instead of 5 s to finish.
     ///
-    /// If locks are still held or jobs are not yet marked as done by then, it waits as long again,
-    /// and up to 350 ms more. Allow for two round trips to the nodes, or the keys of a dropped
-    /// guard may stay.
+    /// If locks are still held or jobs are not yet marked as done by then, it waits up to `within`
+    /// again, and up to 350 ms more. Make `within` long enough for two round trips to the nodes, or
+    /// the keys of a dropped guard may stay.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));

@@ -114,8 +114,9 @@ impl Node {
     /// until the connection breaks.
     ///
     /// After its response timeout, redis-rs 1.8.5 drops the reply, although the command may still
-    /// run (`send_recv` in `aio/multiplexed_connection.rs`). A late acquire would then leave its
-    /// key for the whole ttl. Only the reply to a later command shows that the acquire has run.
+    /// run (`send_recv` in `aio/multiplexed_connection.rs`). If an acquire runs after its release,
+    /// its key stays for the whole ttl unless the client releases again. With the acquire's reply
+    /// dropped, only the reply to a later command shows that the acquire has run.
     pub(crate) async fn catch_up(self: &Arc<Self>, connection: &Connection, key: &[u8]) {
         // Use `PTTL` rather than `PING`: in a cluster it goes to the key's server, and the ACL
         // permissions for locks include it.

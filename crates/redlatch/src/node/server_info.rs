@@ -65,10 +65,11 @@ impl ServerInfo {
         let mut servers: Vec<_> = servers.into_values().collect();
         servers.resize_with(servers.len().max(1), Server::default);
         for it in &mut servers {
-            // Also detect AWS MemoryDB by the `os:` field, its only sign behind a custom host name.
-            // MemoryDB's replicas cannot forget a lock, so the client should not warn of them. The
-            // value is unconfirmed on a real MemoryDB, but zvi-code/valkey-search-bench looks for
-            // the same (`getEngineType` in `loader/search_utils.c`, commit 298bd66).
+            // Also detect AWS MemoryDB by the `os:` field, the only way to recognize it behind a
+            // custom host name. MemoryDB's replicas cannot forget a lock, so the client should not
+            // warn about them. The field's value is unconfirmed on a real MemoryDB, but
+            // zvi-code/valkey-search-bench looks for the same text (`getEngineType` in
+            // `loader/search_utils.c`, commit 298bd66).
             it.has_shared_log = client.is_some_and(is_memory_db)
                 || field(&it.server, "os:") == Some("Amazon MemoryDB");
         }

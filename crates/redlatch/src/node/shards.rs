@@ -69,14 +69,14 @@ async fn has_all_keys(socket: Socket, run_id: &str, key: &[u8]) -> Result<bool, 
 /// Returns a key that begins and ends like `key`, so that the user's ACL allows it, but that has a
 /// different hash.
 fn variant(key: &[u8], sample: u64) -> Vec<u8> {
-    // Insert the digits into the hash tag, if there is one. A proxy may hash only the tag in
-    // braces, so digits outside the tag would send all samples to one server. See `hash_tag` in the
-    // README of twemproxy 0.5.
+    // Insert the sample's digits into the hash tag, if there is one. A proxy may hash only the tag
+    // in braces, so digits outside the tag would send all samples to one server. See `hash_tag` in
+    // the README of twemproxy 0.5.
     let open = key.iter().position(|byte| *byte == b'{').unwrap_or(key.len());
     let close = key[open..].iter().position(|byte| *byte == b'}').map_or(key.len(), |at| open + at);
-    // Mix the digits. With FNV, keys that differ in one digit can land on the same shard, and the
-    // samples would miss the others. `fnv1a_64` is the default hash of twemproxy 0.5
-    // (`CONF_DEFAULT_HASH` in `nc_conf.h`).
+    // Scramble the sample's number. With an FNV hash, keys that differ in one digit can land on the
+    // same shard, and the samples would miss the other shards. `fnv1a_64` is the default hash of
+    // twemproxy 0.5 (`CONF_DEFAULT_HASH` in `nc_conf.h`).
     let digits = format!("{:016x}", (sample + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     [&key[..close], digits.as_bytes(), &key[close..]].concat()
 }

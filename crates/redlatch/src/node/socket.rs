@@ -166,7 +166,7 @@ impl Socket {
     ) -> RedisResult<Self> {
         // Authenticate through a temporary redis-rs connection. redis-rs 1.8.5 authenticates only
         // as a part of a new connection: `setup_connection` in `aio/mod.rs` is private. By the time
-        // it returns, it has read all its replies, so the connection can be dropped.
+        // `new` returns, the connection has read all its replies, so it can be dropped.
         drop(MultiplexedConnection::new(settings, Limited::new(stream.clone())).await?);
 
         let shared = Shared { stream, queue: Mutex::default(), is_full: Notify::new(), inbox };
@@ -233,8 +233,8 @@ impl Socket {
     /// Sends the queued commands. If the write would block, the socket's task sends the rest later.
     pub(crate) fn flush(&self) {
         if self.0.shared.flush().is_err() {
-            // Wake the socket's task, which waits until the socket is writable, or runs into the
-            // same error.
+            // Wake the socket's task. If the write would block, the task waits until the socket is
+            // writable. After any other error, the task runs into that error too.
             self.0.shared.is_full.notify_one();
         }
     }

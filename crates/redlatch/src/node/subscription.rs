@@ -18,9 +18,10 @@ pub(crate) type Listening = BoxFuture<'static, ()>;
 impl Node {
     /// Returns `true` if the client can subscribe to notifications of the node.
     ///
-    /// Always `false` for a Redis Cluster. There, `PUBSUB NUMSUB` does not count the subscribers of
-    /// other servers (`pubsub.c` of Redis 7.0.15). The scripts would not see such a waiter, and
-    /// never notify it.
+    /// Always `false` for a Redis Cluster. The scripts use `PUBSUB NUMSUB` to see whether a waiter
+    /// is subscribed, and in a cluster it does not count the subscribers of other servers
+    /// (`pubsub.c` of Redis 7.0.15). A waiter that subscribed on another server would never be
+    /// notified.
     pub(crate) fn can_notify(&self) -> bool {
         matches!(self.endpoint, Endpoint::Client(_) | Endpoint::Sentinels(_))
             || matches!(&self.endpoint, Endpoint::Connection(it) if it.subscriber().is_some())

@@ -51,8 +51,9 @@ impl Redlatch {
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
-    /// done; with any other error, `work` was not started. [`Error::Blocked`] says what blocks the
-    /// job if no majority shows that another client has won the run.
+    /// done; with any other error, `work` was not started. [`Error::Blocked`] means that the job
+    /// could not start although no majority shows that another client has won the run. That error
+    /// includes the reason.
     pub async fn once<T, E, W>(
         &self,
         job: &str,

@@ -615,7 +615,7 @@ impl Client for PlantedLock {
 
 // The model checker compares locks by their hashed fields. A lock has only one bug, and a bug uses
 // at most one of the `Round` fields, one of the token fields and one of the time fields. Hash only
-// those, because the unused fields stay empty.
+// the used field of each group, because the other fields stay empty.
 impl Hash for PlantedLock {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // Destructure without `..`, so that the compiler flags a new field that is missing here.

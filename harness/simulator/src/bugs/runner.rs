@@ -44,9 +44,9 @@ enum Scope {
 fn search(bug: &Entry, scope: Scope, budget: Budget) -> Verdict {
     match bug.place {
         Place::Model(make_bounds) => {
-            // A model has its own list of invariants. `Scope::ExpectedInvariant` checks the whole
-            // list. The search stops at the first violation, so the expected invariant has to find
-            // the bug before any other does.
+            // A model has its own list of invariants, and here even `Scope::ExpectedInvariant`
+            // checks the whole list. The search stops at the first violation, so the expected
+            // invariant has to find the bug before any other does.
             let mut bounds = make_bounds();
             if scope == Scope::OtherInvariants {
                 bounds.invariants.retain(|invariant| *invariant != bug.found_by);
