@@ -484,9 +484,12 @@ fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
 
 /// Returns the verdict on a run. `exit` says how its command ended, and `replay` repeats it.
 ///
-/// A run whose command never used a node is inconclusive. Any other run fails if the command fails
-/// or hangs, or if a bug in its lock admits two holders. Otherwise it passes if the command took a
-/// lock and the plan's fault, if any, affected one of its locks. If not, it is inconclusive.
+/// The first case that applies decides:
+///
+/// 1. Inconclusive if the command never used a node.
+/// 2. Failed if the command failed or hung, or if a bug in its lock admitted two holders.
+/// 3. Passed if the command took a lock, and the plan's fault (if any) affected one of its locks.
+/// 4. Inconclusive otherwise.
 fn judge(plan: &Plan, rehearsed: &Rehearsed, exit: &str, replay: &str) -> CaseResult {
     let unknown = |why| CaseResult::Unknown { why: format!("{exit}, but {why}") };
     if !rehearsed.has_used_nodes {

@@ -220,8 +220,8 @@ impl FinishedRun {
     /// Returns `true` if the run's worst findings are known limitations, which any client with the
     /// same abilities would show.
     ///
-    /// An example is a late write without fencing tokens. The console omits such runs, so this
-    /// returns `false` if the run has `lines` that must be printed.
+    /// An example is a late write without fencing tokens. Always returns `false` if the run has
+    /// `lines` to print, because the console omits a run for which this returns `true`.
     fn has_only_expected_findings(&self) -> bool {
         // `Severity` sorts the worst first.
         let worst = self.findings.iter().map(|entry| entry.kind.severity).min();

@@ -323,9 +323,9 @@ impl<'a> Schedule<'a> {
 
     fn can_run(&self, server: &Server, scenario: &Scenario) -> bool {
         // If the main server can really shift its clock, run clock jumps only on servers that can
-        // too; other servers only emulate a jump. The table shows a finding only if two runs had
-        // it. If a cell mixed both kinds of jump, a finding that only a real jump causes might
-        // occur just once.
+        // too; other servers only emulate a jump. If a cell mixed real and emulated jumps, a
+        // finding that needs a real jump might occur just once. The table would then omit it,
+        // because it shows a finding only if two runs had it.
         let plan = || scenario.plan(self.args.seed, self.sizes);
         let has_jump = || plan().faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
         let has_clock = |server: &Server| server.abilities.contains(&Ability::ClockShift);

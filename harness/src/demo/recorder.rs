@@ -148,11 +148,11 @@ impl Recorder {
         self.keep_violation(&mut self.state(), client, [broken]);
     }
 
-    /// Stores a violation, unless one is already stored. Only one violation is reported, and "two
-    /// holders" replaces any other kind.
+    /// Stores the one violation that the demo reports. The first violation is kept, except that
+    /// "two holders" replaces any other kind.
     ///
-    /// With `--broken`, the first violation is often a fence that is out of order. But the demo is
-    /// meant to show two holders.
+    /// The exception exists because the demo is meant to show two holders, but with `--broken`, the
+    /// first violation is often a fence that is out of order.
     fn keep_violation(
         &self,
         state: &mut State,

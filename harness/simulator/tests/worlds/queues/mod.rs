@@ -88,7 +88,7 @@ fn forty_requests_nearly_always_serve_a_short_queue_on_five_nodes() {
 }
 
 /// A call can exceed its request budget for two reasons: to release a key that was set late, and to
-/// retry the seal of a fence.
+/// retry a seal, the command that stores the chosen fence on the nodes that returned a lower one.
 #[test]
 fn a_long_queue_on_five_nodes_rarely_takes_more_than_forty_requests() {
     let is_rare = |hold_ms, bug| {
@@ -275,8 +275,8 @@ fn a_reader_comes_in_unless_a_live_writer_is_ahead() {
 }
 
 /// A script scans only `MAX_STEPS` waiters, so it cannot see whether a writer is behind them. Even
-/// with more readers than that, the readers must get the lock once the last writer has left, and
-/// must not starve a waiting writer.
+/// if more than `MAX_STEPS` readers are queued, they must get the lock once the last writer has
+/// left, and must not starve a waiting writer.
 #[test]
 fn more_readers_than_a_script_sees_follow_the_last_writer_and_starve_no_other() {
     // Returns when the last client of the first group gets the lock for the first time.

@@ -275,8 +275,8 @@ impl World {
         }
         let (lock, quorum) = (self.locks.len(), self.quorum);
         self.locks.push(Lock { call, permit, waits_since, session, result: None });
-        // Collect the nodes that hang, because a client on sockets remembers which nodes are
-        // unresponsive.
+        // Collect the nodes that hang, to pass them to the session. This models a client on
+        // sockets, which remembers which nodes are unresponsive.
         let silent = quorum.nodes().iter().filter(|node| self.hangs(*node)).collect();
         // Use a random nonce, because a lock derives its retry delays from its nonce.
         let nonce = (u128::from(self.kernel.dice.next()) << 64 | lock as u128).to_be_bytes();

@@ -26,7 +26,7 @@ use crate::live::node::{Backend, Node, Processes};
 use crate::live::proxy::{Fault, Link, Match, Then};
 
 /// The client's timeout for one node. It is long enough for a busy machine, but shorter than
-/// `PATIENCE`, for which the harness waits for the client's reply.
+/// `PATIENCE`, the harness's timeout for the client's reply.
 const NODE_TIMEOUT: Duration = PATIENCE.checked_div(2).expect("the divisor is not zero");
 const TTL: Duration = Duration::from_secs(30);
 

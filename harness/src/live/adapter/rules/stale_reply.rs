@@ -70,8 +70,8 @@ impl Trial<'_> {
     /// `max_hold`, although a client may ignore that setting.
     async fn start_client_behind(&self, links: &[Link]) -> Result<Client, RuleError> {
         let urls: Vec<_> = links.iter().map(Link::url).collect();
-        // Let more than ten node timeouts in a row fit into `max_hold`: a client may query five
-        // nodes in sequence, and then query them again to clean up.
+        // A call may run into ten node timeouts in a row: a client may query five nodes in
+        // sequence, and then query them again to clean up. All ten have to fit into `max_hold`.
         let node_timeout = Some(self.max_hold() / 12);
         let options = Options { max_ttl: LONG_TTL, node_timeout, ..Options::default() };
         let client =
@@ -93,8 +93,8 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Requests a free lock while the proxies hold back the replies. Either outcome is fine,
-    /// because a client that reconnects may still get the lock.
+    /// Requests a free lock while the proxies hold back the replies. The acquire may fail or
+    /// succeed, because a client that reconnects may still get the lock.
     async fn abandon_acquire(&self, client: &mut Client) -> Result<(), RuleError> {
         // Use a short ttl so that the call times out soon: many clients derive their timeout from
         // the ttl.
