@@ -105,9 +105,9 @@ impl Checker {
         self.checked.contains(Invariant::Witness) || self.checked.contains(Invariant::LeaseSound)
     }
 
-    /// Checks that a majority of nodes *backs* a client's lease: each of them has its key, or may
-    /// not vote. If that majority will be lost before the lease ends, returns the time of the loss,
-    /// at which the caller must check again.
+    /// Checks that a majority of nodes *backs* a client's lease. A node backs the lease if it has
+    /// the lease's key, or is barred from voting. If that majority will be lost before the lease
+    /// ends, returns the time of the loss, at which the caller must check again.
     pub(crate) fn recheck_backing(
         &mut self,
         nodes: &impl Nodes,

@@ -66,7 +66,8 @@ impl Checker {
         let view = &self.clients[client];
 
         // The input that caused the event may be a reply that arrived just after its deadline. The
-        // lock has then put its node into `tally.unknown`, but the client reports the reply.
+        // lock then counts the replying node in `tally.unknown`, but the client still reports that
+        // node's vote.
         let mut changed = view.answering_node.intersection(tally.unknown);
 
         // If the attempt sent a seal, include the nodes that accepted the acquire: they may have

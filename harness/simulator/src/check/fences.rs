@@ -161,8 +161,8 @@ impl Checker {
         let fences = &self.fences[view.resource];
         let below_floor = fences.judge_order(grant, view.floor);
         // Compare with all grants, even those within the last `CLOCK_ORDER_GAP_MS`. Under
-        // `ClocksOnly`, such recent grants may be out of order. That causes no false violation,
-        // because such a plan breaks an assumption of I5, so `report` ignores I5.
+        // `ClocksOnly`, such recent grants may be out of order. That causes no false violation: a
+        // plan with only this guarantee breaks an assumption of I5, so `report` ignores I5.
         let overtaken = fences.judge_holder(grant, END_OF_TIME);
 
         if overtaken.is_some() {
@@ -285,9 +285,9 @@ impl Checker {
             let is_allowed = match fence.cmp(&theirs) {
                 Ordering::Equal => true,
                 Ordering::Less => false,
-                // Allow a larger fence if the other reader has lost a key. On such a node, a
-                // writer's failed attempt can raise the fence. Too few nodes may then be left to
-                // report the old fence to the new reader.
+                // Allow a larger fence if the other reader has lost its key on some node. A
+                // writer's failed attempt can raise that node's fence number. Too few nodes may
+                // then be left to report the old fence to the new reader.
                 Ordering::Greater => view.has_lost_a_key(&reader.token, nodes, now),
             };
             if !is_allowed {

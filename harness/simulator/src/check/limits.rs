@@ -36,8 +36,8 @@ pub(super) struct Limits {
     pub(super) min_delay: u64,
     /// The longest wait between two attempts.
     pub(super) max_delay: u64,
-    /// The application's limit on attempts, plus `Retry::FREE_ATTEMPTS`. The lock does not count
-    /// these extra attempts, such as split votes, towards that limit.
+    /// The application's limit on attempts, plus `Retry::FREE_ATTEMPTS`. Free attempts, such as
+    /// those that end in a split vote, do not count towards the application's limit.
     pub(super) max_attempts: u32,
     /// How long an acquire may retry; `u64::MAX` for no limit.
     pub(super) max_wait: u64,

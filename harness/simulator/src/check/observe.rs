@@ -190,9 +190,9 @@ impl Checker {
 
         // A repaired node is on *probation*: it promises nothing until a later extension succeeds.
         // Don't track this for a client that has to connect. Such a client can send the extensions
-        // of one renewal at different times, so the checker cannot tell when a probation ends. Its
-        // recorded promises may therefore include those of nodes on probation, and are only an
-        // upper bound.
+        // of one renewal at different times, so the checker cannot tell when a probation ends. For
+        // that client, the checker therefore also counts promises from nodes on probation, which
+        // makes the promised time only an upper bound.
         if view.attempt.token == Some(*token) && !view.limits.must_connect {
             view.attempt.promises.begin_probation(node);
         }

@@ -232,8 +232,8 @@ impl Application {
                 self.wrong_lease_end = Some(now.saturating_add(self.validity));
             }
             // Report the cause as `NoQuorum` until the client has subscribed to notifications. The
-            // client may retry early when the subscription completes. After `Contended`, the
-            // checker would expect it to pause instead.
+            // client may retry early when the subscription completes. If the cause were
+            // `Contended`, the checker would expect the client to pause instead.
             (Event::Retrying { at, tally, .. }, State::Acquiring { .. })
                 if !servers.is_subscribed() =>
             {

@@ -170,8 +170,8 @@ pub(super) fn encode_reply(command: &Command, op: &Op, reply: &Reply) -> Vec<u8>
 /// Encodes `reply` as one element of a batch's RESP array. Returns `None` if the client must resend
 /// the command outside of a batch.
 ///
-/// In the `None` case, the simulated node has already run the command, unlike a real node. So the
-/// command runs twice.
+/// A real node would not have run a command that it tells the client to resend. The simulated node
+/// already has, so the command runs twice.
 pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value> {
     // A member that is not a lock command is the release of an unrelated lock, which only fills the
     // batch. Accept it.

@@ -204,9 +204,9 @@ fn translate(command: &Decoded, tokens: &mut Tokens) -> Kind {
     match command {
         Decoded::Lock(op) => Kind::Lock(tokens.translate_op(*op)),
         Decoded::Other { .. } => {
-            // The command has no token, but the simulator needs one for each request. Use the nonce
-            // of the latest acquire with attempt 0, which means no attempt. `Connect` stands for
-            // any command that changes no lock.
+            // The command has no token, but the simulator needs one for each request. Build it from
+            // the latest acquire's nonce and the attempt number 0, which means "no attempt".
+            // `Connect` stands for any command that changes no lock.
             let latest_acquire = tokens.latest().unwrap_or_default();
             Kind::Connect(Token::new(latest_acquire, 0))
         }

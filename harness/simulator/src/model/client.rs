@@ -741,8 +741,8 @@ pub(crate) struct ActionResult<Client> {
     pub(crate) effects: Effects,
 }
 
-/// Returns `true` if a message may be dropped (*pruned*) when executing it would not change its
-/// node.
+/// Returns `true` if the search may drop (*prune*) `message`, provided that executing it would not
+/// change its node. The caller has to check that condition.
 const fn is_prunable(message: &Message) -> bool {
     // A release with a position joins a queue, which changes even an empty node.
     if matches!(message.op, Op::Release { position: Some(_), .. }) {

@@ -111,7 +111,8 @@ impl<Node: ModelNode> NodeState<Node> {
 
     /// Returns the node after `op`, and its reply.
     ///
-    /// Returns `None` if `op` notifies too few waiters to reach `subscriber`.
+    /// Returns `None` if `subscriber` names the n-th waiter, but the node tries to notify fewer
+    /// than n waiters.
     pub(crate) fn apply(&self, op: &Op, subscriber: Subscriber) -> Option<(Self, Reply)> {
         let mut next = *self;
         if self.is_quarantined() && matches!(op, Op::Acquire { .. }) {

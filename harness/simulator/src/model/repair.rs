@@ -149,8 +149,8 @@ enum Opponent {
     Holding {
         until: u8,
     },
-    /// The revoker is visiting the nodes that it can reach. `seen` are the nodes visited in this
-    /// pass.
+    /// The *revoker*, an operator who revokes the lock, is visiting the nodes that it can reach.
+    /// `seen` are the nodes visited in this pass.
     Revoking {
         reached: NodeSet,
         seen: NodeSet,
@@ -452,9 +452,9 @@ impl Search<'_> {
             }
 
             // A repaired node is normally on *probation*, and has no vote for a while. The lock
-            // begins the probation when it emits the repair. So to skip it, poll the repair only
-            // from `fork`, a copy of the lock. The real lock then offers the same repair again
-            // after each input, so ignore the repeats.
+            // begins the probation when it emits the repair. To plant a bug that skips the
+            // probation, poll the repair only from `fork`, a copy of the lock. The real lock then
+            // offers the same repair again after each input, so ignore the repeats.
             if op.is_repair() && skips_probation {
                 if state.repaired_secretly.contains(id.node()) {
                     continue;

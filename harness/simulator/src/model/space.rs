@@ -50,9 +50,9 @@ pub(crate) struct Space<Client, Node> {
     empty_cell: Node,
     is_timed: bool,
     is_reader: [bool; MAX_CLIENTS],
-    /// Whether readers that overlap must have the same fence (R19 in `docs/protocol.md`). They only
-    /// have to if all nodes accept each reader. That is guaranteed only in a model without writers,
-    /// crashes and errors.
+    /// Whether readers that overlap must have the same fence (R19 in `docs/protocol.md`). The rule
+    /// applies only if all nodes accept each reader, which is guaranteed only in a model without
+    /// writers, crashes and errors.
     readers_share_fence: bool,
     /// The ways to renumber the clients. States that differ only by one of these permutations are
     /// treated as equal.
@@ -329,8 +329,9 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// Hashes the clients and nodes under each permutation, and returns the least hash. The
     /// *digests* in the entries are precomputed hashes of the clients' and nodes' parts.
     fn symmetric_hash(&self, state: &State) -> u64 {
-        // Look up each entry only once, because this runs for every transition. Slots beyond the
-        // bounds also hold a valid id, and are sliced off below.
+        // Look up each entry only once, because this runs for every transition. The arrays may have
+        // more slots than the model has clients or nodes. The unused slots also hold a valid id,
+        // and are sliced off below.
         let clients = state.clients.map(|id| self.client(id));
         let nodes = state.nodes.map(|id| self.node(id));
 

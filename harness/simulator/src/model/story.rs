@@ -515,8 +515,8 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
     /// Describes how a client sends a request, unless a copy of it is pending in the story.
     fn describe_sent(&mut self, client: u8, message: &Message) {
         let key = RequestKey::new(client, message);
-        // Don't log a second pending copy: when the node executes one, the two would be
-        // indistinguishable.
+        // Don't log a second pending copy of a request. When the node executes the request, the
+        // narrator could not tell which copy it was.
         if self.request_log.find(key, Status::Pending).is_some() {
             return;
         }
