@@ -52,8 +52,8 @@ pub enum Profile {
     /// Nodes lose keys and have no restart guard. The fences of grants that are far apart in time
     /// are still in order, because fences are derived from the clocks.
     Lossy,
-    /// Clocks jump, stop and race, and nodes also lose data. The invariants about fences (except
-    /// I5) and the resource hold if nodes keep their fence numbers.
+    /// Clocks jump, stop and race, and nodes also lose data. If nodes keep their fence numbers,
+    /// the invariants about the resource and about fences (except I5) still hold.
     Asynchronous,
 }
 

@@ -132,10 +132,12 @@ pub trait Client: Debug {
     /// Handles one input at `now` on the client's clock, and puts the resulting requests and events
     /// into `out`.
     ///
-    /// The checker expects the same events as from [`redlatch_core::Lock`]: an acquire ends with
-    /// `Granted` or `Failed`, a hold with `Lost` (no later than the lease's `valid_until`) or a
-    /// release, and a release with `Released`. A release while the lock is being acquired ends with
-    /// `Failed` immediately.
+    /// The checker expects the same events as from [`redlatch_core::Lock`]:
+    ///
+    /// - An acquire ends with `Granted` or `Failed`.
+    /// - A held lease ends with a release, or with `Lost` no later than its `valid_until`.
+    /// - A release ends with `Released`.
+    /// - A release while the lock is being acquired ends with `Failed` immediately.
     fn input(&mut self, now: Instant, input: Input<Self::Request>, out: &mut Outbox<Self::Request>);
     /// Handles the reply of a node that denies access.
     ///

@@ -32,7 +32,8 @@ const MAX_FAULT_TTLS: u64 = 3;
 /// The smallest delay of a slow or reordering link.
 const MIN_DELAY_US: u64 = 100;
 /// All faults end at `Shape::horizon_ms`, the length of a run's period with faults. If a fault's
-/// drawn start is not before that time, it is drawn again, within this percentage of `horizon_ms`.
+/// drawn start is not before that time, a new start is drawn, between 0 and this percentage of
+/// `horizon_ms`.
 const LATEST_START_PERCENT: u64 = 90;
 const ALL_NODES_MASK: u64 = (1 << MAX_NODES) - 1;
 const ALL_CLIENTS_MASK: u64 = (1 << MAX_CLIENTS) - 1;

@@ -160,9 +160,9 @@ impl<S: System> World<'_, S> {
         let checked_fence = self.fence_to_check(&access);
         let register = &mut self.registers[resource];
 
-        // Use `is_current` for a shared holder. `read` would also raise the resource's fence.
-        // Readers that overlap can have different fences, so the resource would then reject those
-        // with a lower one.
+        // Use `is_current` for a shared holder, because `read` would also raise the resource's
+        // fence. Overlapping readers can have different fences, and a raised fence would make the
+        // resource reject the readers whose fence is lower.
         let accepted = if token.is_shared() {
             register.is_current(checked_fence)
         } else {

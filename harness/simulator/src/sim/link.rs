@@ -187,8 +187,9 @@ impl<S: System> World<'_, S> {
             return false;
         }
 
-        // Take the random bits of the original request's trip to the node, and use their fourth
-        // part. `TripChoices` leaves that part unused, so this choice is independent of the others.
+        // Split the random bits of the original request's trip to the node, and use the fourth
+        // part. `TripChoices` leaves that part unused, so duplication is independent of the trip's
+        // other random choices.
         let original = 0;
         let [.., for_duplicate] =
             identity.trip_bits(self.settings.seed, original, Trip::ToNode).split();

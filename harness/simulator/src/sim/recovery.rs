@@ -384,9 +384,9 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Returns `true` if this key may remain on `node`, because it is the link's
-    /// `abandoned_acquire`. A client cannot know about a key if the reply came after it had stopped
-    /// waiting.
+    /// Returns `true` if the key with `token` may remain on `node`, because `token` is the link's
+    /// `abandoned_acquire`. The client had stopped waiting for the reply to that acquire, so it
+    /// cannot know about the key.
     fn is_excused(&self, node: usize, token: Token) -> bool {
         let client = usize::from(TokenName::of(&token).client);
         self.links.get(client).is_some_and(|links| links[node].abandoned_acquire == Some(token))

@@ -42,8 +42,8 @@ const TIE_BREAK_ROUND_TRIPS: u64 = 4;
 /// The length of a *cycle*: consecutive seeds select different `Variant`s, which repeat after this
 /// many seeds.
 const SEEDS_PER_CYCLE: u64 = 4;
-/// How rarely all clients poll. In one of this many cycles of seeds (see `SEEDS_PER_CYCLE`), the
-/// runs with pollers have no client that listens for notifications.
+/// A run with pollers normally makes a random subset of its clients poll. In one of this many
+/// cycles of seeds (see `SEEDS_PER_CYCLE`), all its clients poll instead.
 const CYCLES_PER_ALL_POLL: u64 = 8;
 /// The maximum number of commands per acquire, for clients that have a budget.
 const COMMAND_BUDGET: u32 = 40;
@@ -300,8 +300,9 @@ pub(super) enum WaitMode {
 
 /// How the clients of one run wait.
 ///
-/// A client listens or polls. A client that does not listen may also have a budget, as over HTTP.
-/// Plans have no fields for these choices, so consecutive seeds cycle through a few `Variant`s.
+/// A client listens for notifications, or polls. A client that does not listen may also have a
+/// *budget*, a limit on commands per acquire, as over HTTP. Plans have no fields for these choices,
+/// so consecutive seeds cycle through a few `Variant`s.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiting {
     /// One bit for each client: set if it polls, clear if it listens. `None` in a run without

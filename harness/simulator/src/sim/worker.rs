@@ -122,8 +122,8 @@ impl<S: System> World<'_, S> {
         worker.next_step_at = next;
     }
 
-    /// Returns the random bits for the worker's choices about its latest acquire. They are the same
-    /// on each call, so each choice uses a different part of them.
+    /// Returns the random bits for the worker's choices about its latest acquire. Every call for
+    /// that acquire returns the same bits, so each choice must use a different part of them.
     fn bits_of_latest_acquire(&self, client: usize) -> RandomBits {
         let acquire = self.clients[client].acquires;
         RandomBits::new(self.settings.seed, topic::WORK | client as u64, acquire.into())

@@ -160,8 +160,8 @@ impl SharedCell {
     /// Empties the list of readers after their key has been deleted.
     ///
     /// Simply replacing `readers` would also erase the readers' latest fence, which Redis keeps. So
-    /// let the script empty the list, as it does whenever a reader's command finds no key. The
-    /// command is a seal (a request to raise the fence), because the script rejects that without
+    /// let the script empty the list, as it does whenever a reader's command finds no key. To
+    /// trigger that, send a seal (a request to raise the fence), which the script rejects without
     /// other effects.
     fn clear_readers(&mut self) {
         let Some(reader) = self.readers.iter(START_OF_TIME).next() else { return };
@@ -198,8 +198,8 @@ impl Node for SharedCell {
             return self.cell.owner(now);
         }
 
-        // Prefer real readers: the list also holds reservations for waiters. Their tokens are not
-        // shared, so they sort before any real reader.
+        // Prefer real readers: the list also holds reservations for waiters. `is_shared` is `false`
+        // for a reservation's token, so `max_by_key` ranks it below any real reader.
         let readers = self.readers.iter(now);
         let last = readers.max_by_key(|reader| (reader.token.is_shared(), reader.expires_at))?;
         Some(last.token)

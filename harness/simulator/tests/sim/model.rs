@@ -91,8 +91,8 @@ fn requests_and_clients_that_are_left_out_change_nothing() {
     assert_harmless(&Bounds { crashes: 1, ..Bounds::exclusion(1, 1) }, &off);
 }
 
-/// The canary: a planted bug is found with and without the `clients` reduction, and its story is
-/// equally short.
+/// Checks that a planted bug is found with and without the `clients` reduction, and that both
+/// counterexamples have the same number of steps.
 #[test]
 fn a_violation_is_found_whatever_is_left_out() {
     let steps = |reductions| {

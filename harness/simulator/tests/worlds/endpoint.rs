@@ -376,7 +376,8 @@ fn faults_in_a_random_order_leave_no_lock_and_need_few_connections() {
 /// 3. The stalled connection delivers the acquire, which sets the key.
 /// 4. That connection breaks or turns read-only before it delivers the release too.
 ///
-/// Only the node could prevent that key from being set, so this test asserts that the case is rare.
+/// Only the node could prevent that key from being set. The client cannot, so this test allows the
+/// case, and asserts that it is rare.
 #[test]
 fn a_lock_stays_only_if_a_stalled_connection_breaks_between_its_acquire_and_its_release() {
     let (mut calls, mut stayed) = (0, 0);

@@ -1,8 +1,8 @@
 //! The code that all worlds share: virtual time, randomness, links to the nodes, and a session
 //! driver.
 //!
-//! Each event is scheduled together with a number, which says whose event it is. It is the index of
-//! a session, unless a world defines another meaning for its own events.
+//! Each event is scheduled together with a number that identifies its owner. The number is the
+//! index of a session, unless a world defines another meaning for its own events.
 
 use std::collections::BTreeMap;
 

@@ -132,9 +132,9 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     assert!(wrong.vetoes > 0 && wrong.warnings > 0, "{wrong:?}");
 }
 
-/// Tolerates a few grants. A server that is listed twice gets each acquire twice, and its second
-/// reply reveals the duplicate. If that reply is late or lost, a new client can get a majority of
-/// distinct servers first.
+/// A server that is listed twice gets each acquire twice, and its second reply reveals the
+/// duplicate. If that reply is late or lost, a new client can get a majority of distinct servers
+/// before it notices the duplicate. So this test tolerates a few grants.
 #[test]
 fn a_server_that_is_listed_twice_is_nearly_always_noticed() {
     let faulty = Scenario { groups: const { &[near("AAB")] }, ..ONE_LIST };

@@ -363,7 +363,8 @@ impl World<'_> {
                 self.figures.vetoes += u64::from(is_veto);
                 // Plant `VetoNotRepeated` by ending the call here. A vetoed attempt is normally
                 // repeated as a free attempt, which does not count towards the limit on attempts.
-                // But `with_free_attempts(0)` would also disable the retries after split votes.
+                // The bug cannot be planted with `with_free_attempts(0)`, because that would also
+                // disable the retries after split votes.
                 let gives_up = is_veto && self.bug == Some(Bug::VetoNotRepeated);
                 if gives_up || matches!(event, Event::Failed { .. }) {
                     self.finish(number);
