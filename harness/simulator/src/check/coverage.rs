@@ -96,8 +96,8 @@ situations! {
     ReservationExpired "reservation-expired",
     /// A notification began the attempt that was granted.
     NotifiedAndGranted "notified-and-granted",
-    /// A notification triggered no attempt: the client was not waiting, or only a minority of nodes
-    /// had notified it.
+    /// A notification began no attempt: its client did not wait, or only a minority of nodes had
+    /// sent one.
     NotifiedInVain "notified-in-vain",
     /// A free lock was granted while a minority of nodes hung.
     MinorityHung "minority-hung",
