@@ -39,8 +39,8 @@ pub const LABEL: &str = "redlatch.workspace";
 /// The cleaner's script. `$1` is the workspace's folder, and `$2` the label of its containers.
 ///
 /// 1. `cat` blocks until the pipe from this process closes.
-/// 2. It kills each server, except on Linux, where the server has died with its parent. It also
-///    removes the shared memory that libfaketime has left for the server.
+/// 2. The script kills each server, except on Linux, where the server has died with its parent. It
+///    also removes the shared memory that libfaketime has left for the server.
 /// 3. It removes the containers, in several passes: a container that is still being created appears
 ///    late.
 /// 4. It removes the folder.

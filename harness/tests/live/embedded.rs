@@ -217,8 +217,8 @@ async fn nodes_notify_waiters() {
     let options = options.wait(10 * HOUR).retry_delay(HOUR, HOUR);
     let waiting = tokio::spawn(async move { waiter.acquire("report", options).await.unwrap() });
 
-    // Release only once the waiter listens in the queue. Any earlier, its first attempt or a peek
-    // would find the lock free without a notification.
+    // Release only once the waiter is queued and subscribed. After an earlier release, the waiter's
+    // first attempt or a poll (a *peek*) would find the lock free without a notification.
     eventually("the waiter listens in the queue", async || HAS_LISTENER.load(Ordering::Relaxed))
         .await;
     guard.release().await.unwrap();

@@ -59,8 +59,8 @@ fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     }
 }
 
-/// Runs 12 seeds, because the seed decides whether simulated clients listen or poll. Half of the
-/// seeds have clients that poll, unless the plan has a long clock jump.
+/// Runs 12 seeds, because the seed decides whether waiting clients subscribe to notifications or
+/// poll. Half of the seeds have clients that poll, unless the plan has a long clock jump.
 #[test]
 fn a_jump_of_the_clocks_meets_its_holder_however_clients_wait() {
     for plan in plans_to_search("clock-jump").take(12) {

@@ -135,8 +135,8 @@ fn external_servers_conform_as_far_as_they_can() {
 /// So the harness counts that node in favour of any client that believes it holds the lock.
 #[test]
 fn a_node_in_quarantine_is_seen_to_give_no_lock() {
-    // A client appends its key prefix to the names of the restart guard's keys. The watch does not
-    // know that prefix, so it has to try each prefix of the lock's key.
+    // A client appends its key prefix to the names of the restart guard's keys. `Watch`, which
+    // polls the nodes, does not know that prefix, so it has to try each prefix of the lock's key.
     for suffix in ["", ":app:", ":app:jobs:"] {
         let marker = format!("redlatch:run_id{suffix}");
         watch_quarantine("app:jobs:a", &marker, &format!("redlatch:quarantine{suffix}"));

@@ -44,8 +44,8 @@ pub(crate) fn adapter(name: &str) -> AdapterCommand {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_client_that_believes_in_its_lock_for_a_day_is_convicted_and_the_run_ends() {
-    // In `slow-link`, many locks are held until they have expired. The run must not wait for the
-    // end of the validity that this client reports.
+    // In `slow-link`, many locks are held until they have expired. This client reports a validity
+    // of a day, and the run must not wait that long.
     let run = run_toy("slow-link", 1, &["endless-validity"]);
     assert!(!run.judgement.findings.is_empty());
 }

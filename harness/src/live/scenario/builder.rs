@@ -76,8 +76,8 @@ impl FaultBuilder {
             .collect()
     }
 
-    /// Creates faults that leave client 0 a bare majority that includes node 0, and then inject
-    /// `kind` into node 0 just after the grant.
+    /// Creates faults that leave only a bare majority of nodes free for client 0, including node 0.
+    /// Just after the grant, a fault of the given `kind` hits node 0.
     pub(super) fn on_deciding_node(&self, rng: &mut Rng, kind: FaultKind) -> Vec<Fault> {
         let mut faults = self.occupy_minority();
         faults.push(self.just_after_grant(rng, Target::Node(0), kind));

@@ -43,8 +43,8 @@ impl Scenario {
 
         Self {
             goes_on: self.goes_on && can_grant_locks,
-            // Fencing tokens survive data loss, and they survive wrong clocks or evicted keys. They
-            // do not survive both kinds of fault in one plan.
+            // Fencing tokens survive data loss (given a restart guard), and they survive wrong
+            // clocks or evicted keys. They do not survive both kinds of fault in one plan.
             breaks_fences: may_lose_data && (may_expire_early || has_wrong_clock),
             is_outage: self.is_outage && !is_majority_reachable,
             breaks,

@@ -219,8 +219,8 @@ impl Scenario {
         self.fits(nodes) && self.needs.iter().all(|ability| abilities.contains(ability))
     }
 
-    /// Returns whether the scenario can run on `nodes` nodes. If it needs an even number, it may
-    /// leave one node out.
+    /// Returns whether the scenario can run on `nodes` nodes. A scenario that needs an even number
+    /// of nodes also fits an odd number, by leaving one node unused.
     #[must_use]
     pub const fn fits(&self, nodes: u8) -> bool {
         match self.nodes {
@@ -273,8 +273,8 @@ impl Scenario {
         match finding.problem {
             // A client may leave its keys to expire, unless it claims to clean up.
             Problem::KeyLeft => is_promised && abilities.contains(&Cap::Cleanup),
-            // No lock without a fence can prevent late writes, and an unclear error violates no
-            // guarantee.
+            // Neither breaks a promise: a lock cannot prevent late writes without fencing tokens,
+            // and an unclear error violates no guarantee.
             Problem::ErrorUnclear | Problem::LateWrite => false,
             Problem::Violated
             | Problem::Hung

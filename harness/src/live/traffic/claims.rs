@@ -64,9 +64,9 @@ impl<'a> Traffic<'a> {
         let replied_at = *reply_times(&attempt, call).get(majority - 1)?;
 
         // Return `None` if the client claims zero validity although its keys cannot have expired
-        // yet. Given the time of the reply, the judge would conclude that the client has granted an
-        // expired lock. The case arises after a slow connect, if the adapter counts the validity
-        // from the start of the call.
+        // yet. If we returned the time of the reply, the judge would conclude that the client has
+        // granted an expired lock. This case arises after a slow connect, if the adapter counts the
+        // validity from the start of the call.
         let claims_zero_validity = call.valid_until.is_some_and(|until| until <= call.ended);
         let earliest_key_expiry = attempt.first()?.seen + self.plan.ttl();
         if claims_zero_validity && replied_at < earliest_key_expiry {

@@ -184,9 +184,10 @@ struct Exchange<'a> {
 
 /// Interprets the commands of a run, which must be passed in the order of the log.
 ///
-/// A command itself only shows whether it deletes the key, or repeats an earlier call. Any other
-/// command is classified by its token. The first command with a given token is an acquire. A later
-/// one belongs to the operation that the harness had requested by then, such as an extension.
+/// A command's arguments show only whether it deletes the key, or repeats an earlier call. A
+/// command that does neither is classified by its token. The first command with a given token is an
+/// acquire. A later command with that token belongs to the operation that the harness had requested
+/// by then, such as an extension.
 struct Interpreter<'a> {
     traffic: &'a Traffic<'a>,
     /// The harness's requests for locks.

@@ -55,8 +55,8 @@ impl<'a> Scripts<'a> {
             return None;
         };
 
-        // Take the last command of the release, because earlier ones may belong to a slow
-        // extension.
+        // Take the last command that the client sent during the release, because earlier commands
+        // may belong to a slow extension.
         let of_client = self.traffic.log.iter().rev().filter(|it| it.client == acquire.client);
         let mut commands = of_client.filter(|it| (began..=ended).contains(&it.seen));
         commands.find_map(|it| self.pattern_of(&it.command))

@@ -138,8 +138,8 @@ impl Worker {
         self.output.fatal_error = Some(error.to_string());
 
         // Kill the client, unless it has written an invalid line. That line may be a fatal error
-        // that its runtime printed to stdout, and `into_output` finds out by checking whether the
-        // process has exited by itself.
+        // that its runtime printed to stdout. To tell whether the client has crashed, `into_output`
+        // later checks whether the process has exited without being killed.
         if !matches!(error, AdapterError::Nonsense { .. }) {
             self.adapter.kill();
         }

@@ -200,9 +200,9 @@ fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Optio
         relies_on_whole_ttl(hold, record.ttl) && is_late_in_lease(finding.at, hold, record.ttl)
     })?;
 
-    // If the client's clock was slow, blame the missing drift margin. The other hint could be wrong
-    // then: a slow clock can prolong the recorded lease to a whole ttl, even if the client has
-    // correctly subtracted the duration of its call.
+    // If the client's clock was slow, blame the missing drift margin. `VALIDITY_FROM_GRANT` could
+    // be the wrong hint then: a slow clock can prolong the recorded lease to a whole ttl, even if
+    // the client has correctly subtracted the duration of its call.
     let has_slow_clock = plan.client_rate(acquire.client) < 0;
     Some(if has_slow_clock { NO_DRIFT_MARGIN } else { VALIDITY_FROM_GRANT })
 }
