@@ -14,9 +14,9 @@ use core::time::Duration;
 use redlatch_core::Retry;
 use redlatch_core::settings::{MAX_POLL_DELAY, MAX_REQUESTS, WAIT};
 
-/// How many extra requests a call gets for each second of its wait, if requests are not metered.
-/// Half this rate is too low: with 20 queued waiters, some run out of requests for polling the lock
-/// before their turn comes.
+/// How many extra requests a call gets for each second that its wait exceeds [`WAIT`], if requests
+/// are not metered. Half this rate is too low: with 20 queued waiters, some run out of requests for
+/// polling the lock before their turn comes.
 const REQUESTS_PER_SECOND: u32 = 8;
 /// The wait at which the budget stops growing.
 ///

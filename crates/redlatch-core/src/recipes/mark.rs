@@ -89,8 +89,8 @@ impl Marking {
         }
 
         let limit = match (is_awaited, self.is_http) {
-            // Always allow a second round. With a long node timeout, the first round can spend all
-            // of `MAX_AWAITED` on a dead connection.
+            // Over a socket, `MAX_AWAITED` does not apply to the second round. With a long node
+            // timeout, the first round can spend all of that time on a dead connection.
             (true, false) if self.rounds < 2 => u64::MAX,
             (true, _) => nanos(MAX_AWAITED),
             (false, true) => nanos(MAX_OVER_HTTP),

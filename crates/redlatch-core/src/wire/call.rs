@@ -15,7 +15,7 @@ use super::script::{RELEASE, VERSIONS, Versions};
 /// let call = ScriptCall::HASH.after(sha1, b"NOSCRIPT No matching script")?;
 /// assert_eq!(call.head(sha1), Some(["EVAL", RELEASE.text]));
 ///
-/// // This user may not send scripts, but the node may have that of an earlier release.
+/// // This user may not send scripts, but the node may have cached an earlier version.
 /// let call = call.after(sha1, b"NOPERM no permissions to run the 'eval' command")?;
 /// assert!(call.is_released());
 /// # Ok::<(), ScriptFailure>(())

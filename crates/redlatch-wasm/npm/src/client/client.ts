@@ -130,7 +130,7 @@ export class Client {
             return new Lock(names, hold, options);
         } catch (error) {
             // Looking up the holder's name costs time and requests, so do it only for a call that
-            // has waited, and never over HTTP.
+            // was allowed to wait, and never over HTTP.
             const hasWaited =
                 options.wait !== 0 && options.maxAttempts !== 1 && !extras.singleAttempt;
             const needsHolder = error instanceof ContendedError && hasWaited && !extras.isRetry;

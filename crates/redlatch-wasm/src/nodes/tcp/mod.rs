@@ -79,8 +79,8 @@ impl Tcp {
         let link = self.link(&invocation, purpose, timeout)?;
         let reply = link.send(purpose, &command, timeout).await;
 
-        // Copy a release to the stalled links only after the original's reply has arrived. If the
-        // copy ran first, the original would find no key, and report a lost lock.
+        // Copy a release to the stalled links only after the original has completed or failed. If
+        // the copy ran first, the original would find no key, and report a lost lock.
         let lacks_script = reply.as_ref().is_err_and(|it| it.text.starts_with("NOSCRIPT"));
         if purpose == Purpose::Release && !lacks_script {
             link.copy_release(&command);
