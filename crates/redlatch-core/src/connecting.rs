@@ -46,9 +46,9 @@ pub const WORKER_INVOCATIONS: usize = 64;
 /// failed connection on.
 pub const WORKER_MIN_PAUSE: Duration = Duration::from_millis(100);
 pub const WORKER_MAX_PAUSE: Duration = Duration::from_secs(2);
-/// How long a Cloudflare Worker's handshakes with a distant server are assumed to take. If a
-/// command with a shorter timeout times out during a handshake, the error suggests a longer node
-/// timeout.
+/// How long a Cloudflare Worker's handshakes with a distant server are assumed to take. A command's
+/// timeout counts as short if it is less than this. If a short timeout expires during a handshake,
+/// the error suggests a longer node timeout.
 pub const WORKER_HANDSHAKES: Duration = Duration::from_secs(1);
 /// The timeout of a recipe's last reads in an outage. It is below [`WORKER_HANDSHAKES`] on purpose:
 /// a Worker takes such a short timeout as a sign that the wait is ending, and cuts its reconnect

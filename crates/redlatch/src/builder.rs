@@ -294,8 +294,8 @@ impl Builder {
         self
     }
 
-    /// Sets the connect timeout. Default: 1 s. A slow connection delays only locks that have no
-    /// majority without that node. If a DNS lookup outlasts the timeout, the next attempt uses its
+    /// Sets the connect timeout. Default: 1 s. A node that is slow to connect delays only the locks
+    /// that need it for a majority. If a DNS lookup outlasts the timeout, the next attempt uses its
     /// result.
     pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
         Self { connect_timeout, ..self }

@@ -35,8 +35,8 @@ export class FakeRedlatch extends Redlatch {
 
     /** Simulates another client holding the lock. Your code gets a `ContendedError` immediately. */
     contend(resource: string): void {
-        // If the resource is the lock of a `once` job, give its key an expiry. `once` would take a
-        // key without one for application data.
+        // If the resource is the lock of a `once` job, give its key an expiry: `once` treats a key
+        // that never expires as application data, not as a lock.
         const ttl = resource.includes(RUN_SEPARATOR) ? JOB_TTL : Infinity;
         this.#node.keys.set(this.#prefix + resource, STRANGER, ttl);
     }

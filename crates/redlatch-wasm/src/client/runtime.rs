@@ -35,7 +35,7 @@ pub trait Runtime: 'static {
     }
     /// Returns a function that returns `true` only in the invocation that called this method.
     /// Override this method if a client serves several invocations, and the platform stops an
-    /// invocation's tasks without dropping them.
+    /// invocation's tasks without dropping them. By default, all code counts as one invocation.
     fn mark_invocation(&self) -> Box<dyn Fn() -> bool> {
         Box::new(|| true)
     }

@@ -55,7 +55,8 @@ pub(crate) enum Kind {
     Listener,
     /// A listener that the nodes treat as a poller.
     Unreachable,
-    /// A listener whose driver calls `Session::acquire` instead of `acquire_on`.
+    /// A listener whose driver was written for an earlier release: it sets the queue position
+    /// itself, and calls `Session::acquire` instead of `acquire_on`.
     Released,
 }
 
