@@ -376,7 +376,8 @@ for (const [kind, call] of Object.entries(waits)) {
 
     if (kind !== "lock") {
         simulated(`a wait for a ${kind} ends a Worker's reconnect backoff before it fails`, async () => {
-            // As a connection in its backoff, it fails until a command has a timeout below a second.
+            // Like a connection in its backoff, this node fails until a command has a timeout below
+            // a second.
             const inBackoff = (node, isDown = true) => ({
                 ...node,
                 keepsConnection: true,
