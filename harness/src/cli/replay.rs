@@ -159,3 +159,18 @@ fn check_targets(plan: &Plan) -> Result<(), Error> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_plan_that_the_simulator_draws_can_be_replayed() {
+        for profile in Profile::ALL {
+            for seed in 0..5_000 {
+                let checked = check_targets(&Plan::draw(seed, profile));
+                assert!(checked.is_ok(), "seed {seed}, {profile}: {checked:?}");
+            }
+        }
+    }
+}

@@ -125,9 +125,12 @@ fn each_scenario_draws_the_same_plan_from_the_same_seed_and_it_comes_back_from_j
 fn a_plan_is_rejected_if_the_target_of_a_fault_does_not_exist() {
     use redlatch_harness::live::plan::Plan;
     use redlatch_harness::plan::Target::{Client, Link, Node};
+    use redlatch_harness::plan::{Direction, FaultKind};
 
     let sizes = Sizes { nodes: 3, clients: 2, pace: Pace::Quick };
     let mut plan = Scenario::named("node-hung").expect("a scenario").plan(7, sizes);
+    // A cut can affect each kind of target.
+    plan.faults[0].kind = FaultKind::Cut { direction: Direction::Both };
     for (target, exists) in [
         (Node(2), true),
         (Node(3), false),
