@@ -86,7 +86,7 @@ impl Checker {
                 fences.largest_before(END_OF_TIME)
             }
             // Consider only grants that are `CLOCK_ORDER_GAP_MS` in the past on every node's clock.
-            // The clocks alone cannot keep the new fence above that of a more recent grant.
+            // The clocks alone cannot keep the new fence above a more recent grant's fence.
             FenceGuarantee::ClocksOnly => {
                 let slowest_clock_ms = wall_clocks(nodes, now).min().unwrap_or(0);
                 let long_ago_ms = slowest_clock_ms.saturating_sub(CLOCK_ORDER_GAP_MS);
