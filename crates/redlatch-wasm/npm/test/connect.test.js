@@ -32,6 +32,8 @@ import { block, freezeTime, useVirtualTime } from "../../../../tests/kit/time.js
 import { bun, deno, otherNode } from "../../../../tests/kit/tools.js";
 import "./installed.js";
 
+// The servers keep real time, so on a slow machine they refuse proposed fences, and each grant
+// takes more commands. Tests that count commands belong in batches.test.js.
 useVirtualTime({ servers: false });
 
 const HOUR = 3_600_000;
@@ -459,28 +461,6 @@ test("a network that gets slower keeps its connection", async (t) => {
     network.roundTrip = 1200;
     await tryLock(redlatch);
     assert.equal(route.client.destroyed, false);
-});
-
-test("10,000 calls at once are granted in batches, beside a node that hangs", async (t) => {
-    const { network } = await openFar(t);
-    const redlatch = await open(
-        t,
-        [network, ...others].map((it) => url(it)),
-    );
-    const scriptsOfBurst = async (length) => {
-        await others[0].client.config("RESETSTAT");
-        await Promise.all(
-            Array.from({ length }, (_, at) => redlatch.using(`n:${at}`, HOUR, () => {})),
-        );
-        return /evalsha:calls=(\d+)/.exec(await others[0].client.info("commandstats"))[1];
-    };
-    // A server that lacks the batch script gets it after a delay, which may outlast a burst.
-    await until("the client sends batches", async () => (await scriptsOfBurst(100)) < 100);
-    network.isDown = network.routes.at(-1).isStalled = true;
-
-    const scripts = await scriptsOfBurst(10_000);
-    assert.deepEqual(await others[0].client.keys("n:*"), []);
-    assert.ok(scripts < 10_000, `${scripts} scripts`);
 });
 
 test("a waiter is notified, and `close` ends its subscription", async (t) => {
