@@ -22,6 +22,8 @@ useVirtualTime();
 const HOST = "127.0.0.1";
 const HOUR = 3_600_000;
 const BLIP_MS = 300;
+/** Twice the time after which a client counts its connection as cold (R21). */
+const IDLE_MS = 2000;
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Each begins a disturbance, and returns the function that ends it. */
@@ -82,6 +84,8 @@ const clients = {
     "the command": {
         shortTtl: 30_000,
         sleep: sleepInRealTime,
+        // A release waits for a new connection only if the old one was cold.
+        idlesBeforeRelease: true,
         async run(url, { name, ttl, isJob, work }) {
             const args = ["run", "--config=/dev/null", `--node=${url}`, "--node-timeout=5s"];
             args.push(
@@ -240,6 +244,7 @@ async function play(server, client, begin, moment) {
     };
     async function work() {
         if (moment === "acquire") return;
+        if (moment === "release" && client.idlesBeforeRelease) await untilIdle(gateway);
         if (moment !== "renewal") return disturbNextCommand();
 
         const expiry = await server.client.pexpiretime(name);
@@ -265,6 +270,20 @@ async function play(server, client, begin, moment) {
 
     assert.equal(await server.client.exists(name), 0, moment);
     assert.equal(await isDone(new Redlatch([ioredis(server.client)]), name, 1), moment === "mark");
+}
+
+/**
+ * Waits until the gateway has forwarded no reply for `IDLE_MS` of real time. It sleeps in steps,
+ * because a reply may be waiting unread while another test blocks this process.
+ */
+async function untilIdle(gateway) {
+    const STEP_MS = 100;
+    let idleMs = 0;
+    gateway.onAnswer = (bytes) => {
+        idleMs = 0;
+        return bytes;
+    };
+    for (; idleMs < IDLE_MS; idleMs += STEP_MS) await sleepInRealTime(STEP_MS);
 }
 
 /** A relay that can hold the next command of a lock until a disturbance has begun. */
