@@ -18,6 +18,9 @@ const npm = { ...require("redlatch"), ...require("redlatch/connect") };
 const edge = await import(pathToFileURL(join(target, "conformance/core.js")));
 edge.initSync({ module: readFileSync(join(target, "conformance/core_bg.wasm")) });
 
+/** These clients have the virtual time of the tests. The others are programs in real time. */
+export const IN_THIS_PROCESS = ["edge", "npm", "connect"];
+
 /** Whether a client has this call. The rows of other calls leave it out. */
 export function has(who, call) {
     if (who === "command") return call.op !== "crowd";

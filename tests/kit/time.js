@@ -37,13 +37,16 @@ export function useVirtualTime({ servers = true } = {}) {
         startTimer(() => controller.abort(new DOMException("The operation timed out", "TimeoutError")), ms).unref();
         return controller.signal;
     };
-    if (servers) {
-        const folder = mkdtempSync("/dev/shm/redlatch-");
-        process.once("exit", () => rmSync(folder, { recursive: true, force: true }));
-        clockFile = join(folder, "clock");
-        setServers(Date.now());
-    }
+    if (servers) shareTimeWithNewServers();
     run(wallClock);
+}
+
+/** Gives this process's virtual time to the servers that start from now on. */
+export function shareTimeWithNewServers() {
+    const folder = mkdtempSync("/dev/shm/redlatch-");
+    process.once("exit", () => rmSync(folder, { recursive: true, force: true }));
+    clockFile = join(folder, "clock");
+    setServers(Date.now());
 }
 
 /** Lets time pass while no timer fires, as work that blocks the thread does. */
