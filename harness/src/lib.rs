@@ -60,16 +60,16 @@
 //! - A *case* is the content of a run's report, and the *timeline* is the web page that shows it.
 
 #[cfg(feature = "bugs")]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub use redlatch_simulator::bugs;
 #[cfg(feature = "client")]
 pub use redlatch_simulator::client;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub use redlatch_simulator::judge;
 pub use redlatch_simulator::{check, history, model, plan, report, sim, system};
 
 #[cfg(feature = "demo")]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod demo;
 #[cfg(feature = "embedded")]
 pub mod embedded;

@@ -55,7 +55,7 @@ impl Serialize for TokenName {
 impl TokenName {
     /// Returns the nonce of an acquire. Its first bytes identify the client and the acquire.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn nonce(seed: u64, client: u8, acquire: u32) -> [u8; 16] {
         let random = fate(seed, NONCE_STREAM, pack(client as u64, acquire as u64));
 
@@ -68,7 +68,7 @@ impl TokenName {
 
     /// Reads the name back from a token whose nonce comes from `TokenName::nonce`.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn of(token: &Token) -> Self {
         let [client, a0, a1, a2, a3, ..] = token.nonce();
         Self {
@@ -337,7 +337,7 @@ pub enum What {
 impl What {
     /// Returns the event's type in Jepsen's terms: `invoke`, `ok`, `fail` or `info`.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn phase(&self) -> &'static str {
         match self {
             Self::Acquire { .. } | Self::Extend | Self::Release | Self::Sent { .. } => "invoke",
@@ -397,14 +397,14 @@ pub struct History {
 impl History {
     /// Creates a history that keeps its events.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn recording() -> Self {
         Self { recording: true, hash: 0, events: Vec::new() }
     }
 
     /// Adds an event to the hash, and stores it if the history is recording.
     #[inline(always)]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn note(&mut self, time: TrueTime, process: Process, what: What) {
         self.hash = add_event(self.hash, time, process, &what);
         if self.recording {
@@ -414,7 +414,7 @@ impl History {
 
     /// Records initial state, such as a clock. It is stored with the events, but does not affect
     /// the hash.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn note_state(&mut self, time: TrueTime, process: Process, what: What) {
         if self.recording {
             self.events.push(Event { time, process, what });
@@ -423,14 +423,14 @@ impl History {
 
     /// Returns `true` if events are recorded.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn is_recording(&self) -> bool {
         self.recording
     }
 
     /// Returns the hash of all events so far, recorded or not.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn hash(&self) -> u64 {
         mix(self.hash)
     }
@@ -445,7 +445,7 @@ impl History {
     ///
     /// # Errors
     /// If writing to `out` fails.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn write_json_lines(&self, out: &mut impl Write) -> io::Result<()> {
         for (index, event) in self.events.iter().enumerate() {
             serde_json::to_writer(&mut *out, &Line::new(index, event))?;
@@ -456,7 +456,7 @@ impl History {
 
     /// Returns the lines of [`History::write_json_lines`].
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn to_json_lines(&self) -> String {
         let mut bytes = Vec::new();
         match self.write_json_lines(&mut bytes) {

@@ -139,7 +139,7 @@ invariants! {
 /// An assumption of an invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub enum Assumption {
     /// A node keeps the keys that it acknowledged, or does not vote until they expire.
     Retain,
@@ -157,7 +157,7 @@ pub enum Assumption {
 impl Invariant {
     /// Returns `true` if the invariant's assumptions hold under `plan`.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn holds_under(self, plan: &Plan) -> bool {
         self.needs().iter().all(|assumption| match assumption {
             Assumption::Retain => plan.profile == Profile::Synchronous,
@@ -186,7 +186,7 @@ impl Invariants {
 
     /// Returns the subset whose assumptions hold under `plan`.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn under(self, plan: &Plan) -> Self {
         let mut subset = self;
         for invariant in Invariant::ALL {
@@ -211,7 +211,7 @@ impl Invariants {
 
     /// Returns the set with `invariant` removed.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn without(self, invariant: Invariant) -> Self {
         Self(self.0 & !Self::bit(invariant))
     }

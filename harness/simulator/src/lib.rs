@@ -55,10 +55,8 @@
 //! - The *restart guard* puts a node that may have lost keys into *quarantine*, where it does not
 //!   vote until those keys would have expired.
 
-// Hide these modules only under `cfg(doc)`. If they were always hidden, the harness's re-exports of
-// them would be missing from the list of promised API items (`tests/promises/rust_api.py`).
 #[cfg(feature = "bugs")]
-#[cfg_attr(all(doc, not(all_promised)), doc(hidden))]
+#[doc(hidden)]
 pub mod bugs;
 pub mod check;
 #[cfg(feature = "client")]
@@ -67,7 +65,7 @@ mod clock;
 mod dice;
 pub mod history;
 mod invariant;
-#[cfg_attr(all(doc, not(all_promised)), doc(hidden))]
+#[doc(hidden)]
 pub mod judge;
 pub mod model;
 pub mod plan;

@@ -34,7 +34,7 @@ pub(crate) use simpler::simpler;
 pub use strategy::{PlanTree, Plans, Shrinker, plans};
 
 /// The version of the JSON form.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const VERSION: u32 = 1;
 
 /// Determines which assumptions a plan's faults may break, and therefore which invariants are
@@ -59,12 +59,12 @@ pub enum Profile {
 
 impl Profile {
     /// Every profile.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const ALL: [Self; 3] = [Self::Synchronous, Self::Lossy, Self::Asynchronous];
 
     /// Returns the profile's name, as in JSON.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Synchronous => "synchronous",
@@ -126,7 +126,7 @@ impl Plan {
 
     /// Draws a plan from `seed`, with the numbers of nodes and clients that `sizes` fixes.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn draw_sized(seed: u64, profile: Profile, sizes: Sizes) -> Self {
         // `redraw` overwrites every field, so any plan will do as a start.
         let mut plan = Self::calm(seed, profile);
@@ -135,21 +135,21 @@ impl Plan {
     }
 
     /// Replaces this plan with the one drawn from `seed`, reusing its allocation.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn redraw(&mut self, seed: u64, profile: Profile, sizes: Sizes) {
         draw::draw(self, seed, profile, sizes);
     }
 
     /// Returns the plan as one line of JSON.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 
     /// Returns the plan as indented JSON.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn to_json_pretty(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
@@ -158,7 +158,7 @@ impl Plan {
     ///
     /// # Errors
     /// [`PlanError`] for another version, an unknown field, or an invalid plan.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn from_json(json: &str) -> Result<Self, PlanError> {
         let invalid = |error: serde_json::Error| PlanError::new(error.to_string());
         let mut value: serde_json::Value = serde_json::from_str(json).map_err(invalid)?;
@@ -183,7 +183,7 @@ impl Plan {
     ///
     /// # Errors
     /// [`PlanError`] with the reason if the plan is invalid.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn checked(&self) -> Result<(), PlanError> {
         self.shape.checked()?;
 
@@ -233,7 +233,7 @@ impl Plan {
 }
 
 /// The maximum number of faults in a plan.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const MAX_FAULTS: usize = 10_000;
 
 impl fmt::Display for Plan {
@@ -257,7 +257,7 @@ pub struct PlanError(String);
 ///
 /// # Errors
 /// [`PlanError`] if the versions differ.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn check_version(found: u32, reads: u32) -> Result<(), PlanError> {
     if found == reads {
         return Ok(());
@@ -268,7 +268,7 @@ pub fn check_version(found: u32, reads: u32) -> Result<(), PlanError> {
 
 impl PlanError {
     /// Creates an error with this text.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -286,7 +286,7 @@ impl std::error::Error for PlanError {}
 ///
 /// # Errors
 /// If the serializer fails.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn to_hex<S: Serializer>(seed: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&format_args!("{seed:#x}"))
 }
@@ -295,7 +295,7 @@ pub fn to_hex<S: Serializer>(seed: &u64, serializer: S) -> Result<S::Ok, S::Erro
 ///
 /// # Errors
 /// If the text is not a seed.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn from_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let text = String::deserialize(deserializer)?;
     parse_seed(&text).map_err(serde::de::Error::custom)
@@ -305,7 +305,7 @@ pub fn from_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Er
 ///
 /// # Errors
 /// [`PlanError`] if `text` is neither.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn parse_seed(text: &str) -> Result<u64, PlanError> {
     let parsed = match text.strip_prefix("0x") {
         Some(hex) => u64::from_str_radix(hex, 16),

@@ -110,7 +110,7 @@ pub enum Problem {
 
 impl Problem {
     /// Every problem, the most severe first.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const ALL: [Self; 8] = [
         Self::Violated,
         Self::LateWrite,
@@ -124,7 +124,7 @@ impl Problem {
 
     /// Returns the problem's name and its meaning.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn words(self) -> (&'static str, &'static str) {
         self.usual_harm().words()
     }
@@ -167,7 +167,7 @@ pub struct Finding {
 impl Finding {
     /// Returns a short title, such as "two holders".
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn headline(&self) -> &'static str {
         self.harm().headline()
     }

@@ -33,16 +33,16 @@ use super::scale::Scale;
 use crate::history::What;
 
 /// How long a line may take from the client that wrote it to the harness that reads it.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const PIPE: Duration = Duration::from_millis(20);
 /// Overlaps shorter than this are ignored.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const SHORTEST: Duration = Duration::from_millis(3);
 /// How late a client may report a loss. It has to wake a thread and write a line to the harness.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const LOSS_LATE: Duration = Duration::from_millis(250);
 /// How long a client may take to remove its keys after a release or a failed acquire.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const CLEAN_UP: Duration = Duration::from_millis(200);
 /// The extra time that an operation gets before it counts as hung. Some clients limit their retries
 /// by count rather than by time, so they can overrun the wait that the harness requested.
@@ -81,7 +81,7 @@ pub struct Counts {
 
 /// Checks `record` against all of the judge's rules, and counts its operations.
 #[must_use]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn judge(record: &Record) -> Judgement {
     let record = ScaledRecord::new(record, Scale::ONE);
     let findings = find_all(&record).into_iter().map(|found| found.finding).collect();

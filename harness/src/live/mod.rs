@@ -13,7 +13,7 @@
 //! | [`proxy`] | a proxy in front of a node, which injects faults and logs commands |
 
 pub mod adapter;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod campaign;
 #[doc(hidden)]
 pub mod command_line;
@@ -22,10 +22,10 @@ mod finding;
 mod host;
 mod inject;
 pub mod judge;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod network;
 pub mod node;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod observe;
 mod pace;
 pub mod plan;
@@ -38,20 +38,20 @@ pub mod rehearsal;
 pub mod run;
 #[doc(hidden)]
 pub mod scale;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod scenario;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod scorecard;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod scripted;
 mod secrets;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod stress;
 #[doc(hidden)]
 pub mod text;
 mod traffic;
 mod workload;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod workspace;
 
 use std::io::Write;
@@ -61,11 +61,11 @@ use std::time::Duration;
 ///
 /// A server starts in about 20 ms and a container in 400 ms, and both reply within 1 ms. The rest
 /// is a margin for busy machines.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Returns a number with its noun: `1 lock`, `2 locks`.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn count(number: usize, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")

@@ -17,7 +17,7 @@ use super::count;
 use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, to_hex};
 
 /// The version of the JSON form.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const VERSION: u32 = 1;
 /// The maximum length of a run, before scaling. Most runs take two seconds.
 pub(super) const MAX_RUN: Duration = Duration::from_secs(180);
@@ -134,7 +134,7 @@ pub enum Cue {
 impl Plan {
     /// Serializes the plan as indented JSON.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn to_json_pretty(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
@@ -143,7 +143,7 @@ impl Plan {
     ///
     /// # Errors
     /// [`PlanError`] for another version, an unknown field, or a plan that cannot be run.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn from_json(json: &str) -> Result<Self, PlanError> {
         let plan: Self = serde_json::from_str(json).map_err(|e| PlanError::new(e.to_string()))?;
         check_version(plan.version, VERSION)?;
@@ -162,7 +162,7 @@ impl Plan {
 
     /// Returns whether the plan has a fault of this kind.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn has(&self, kind: FaultKind) -> bool {
         self.faults.iter().any(|fault| fault.kind == kind)
     }

@@ -40,7 +40,7 @@ static SPAWNER: Mutex<Option<Sender<Job>>> = Mutex::new(None);
 /// # Errors
 ///
 /// If the program or the forking thread cannot be started.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 #[cfg_attr(not(target_os = "linux"), expect(unused_mut, reason = "only Linux changes the command"))]
 pub fn spawn(mut command: Command) -> io::Result<Child> {
     #[cfg(target_os = "linux")]

@@ -25,7 +25,7 @@ use crate::history::{Event, Process, What};
 
 /// The record of one run, on real servers or in the simulator.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Record {
     /// How many nodes the clients used.
     pub nodes: usize,
@@ -125,7 +125,7 @@ impl Record {
 
 /// An acquire, and its outcome.
 #[derive(Clone, Debug, PartialEq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Acquire {
     /// The client.
     pub client: usize,
@@ -151,7 +151,7 @@ impl Acquire {
 
 /// The outcome of an acquire.
 #[derive(Clone, Debug, PartialEq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub enum End {
     /// The lock was granted.
     Granted(Hold),
@@ -172,7 +172,7 @@ pub enum End {
 
 /// A lock that a client held.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Hold {
     /// When the harness read the client's report of the grant.
     pub at: Duration,
@@ -210,7 +210,7 @@ impl Hold {
 
 /// An extension of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Extension {
     /// When the extension started.
     pub asked: Duration,
@@ -230,7 +230,7 @@ impl Extension {
 
 /// An interval in which the lock key of one resource on one node certainly had the same content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Kept {
     /// The node.
     pub node: usize,
@@ -252,7 +252,7 @@ impl Kept {
 
 /// The content of a node's key for a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub enum Content {
     /// No key: the next client can lock it.
     Free,
@@ -292,7 +292,7 @@ pub struct FaultRecord {
 /// One of the final acquires of a run. It must be granted by its deadline, because all faults have
 /// ended and no client holds the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Demand {
     /// The client that requested the lock.
     pub client: usize,

@@ -43,7 +43,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The nodes and the client with which a plan is run.
 #[derive(Debug)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Setup {
     /// The backend that provides the nodes.
     pub backend: Arc<dyn Backend + Send + Sync>,
@@ -155,7 +155,7 @@ async fn start_patiently(
 ///
 /// # Errors
 /// [`RunError`] if the plan could not be carried out.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
     run_at(setup, plan, Scale::ONE).map(Judged::into_run)
 }
@@ -209,7 +209,7 @@ fn play_and_judge(setup: &Setup, plan: &Plan, scale: Scale) -> Result<Judged, Ru
 ///
 /// # Errors
 /// [`RunError`] if the plan has too many nodes or clients, or a fault that is not simulated.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn simulate(system: &impl System, abilities: &[Ability], plan: &Plan) -> Result<Run, RunError> {
     simulate_at(system, abilities, plan, Scale::ONE).map(Judged::into_run)
 }

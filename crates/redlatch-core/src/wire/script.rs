@@ -112,7 +112,7 @@ pub const DECLARE_FRESH: Script =
 pub const LISTS: Script = script!("lists.lua", "82d3cf7503a6afb967b8b934912a25b5b277f367");
 
 /// The legacy version of [`RELEASE`], from commit 45a02a2.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const RELEASE_45A02A2: Script =
     released!("45a02a2/release.lua", "9772260308e329349600b825eae12d5cf077808d");
 

@@ -106,7 +106,7 @@ situations! {
 impl Situation {
     /// Returns `true` if a campaign of `profile` must reach this situation in at least one run.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn is_required(self, profile: Profile) -> bool {
         match (self, profile) {
             // In this profile, a node votes as soon as it has restarted.
@@ -133,7 +133,7 @@ const _: () = assert!(Situation::ALL.len() <= u32::BITS as usize, "each situatio
 
 impl Coverage {
     /// No situation.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const NONE: Self = Self(0);
 
     /// Adds `situation`.
@@ -149,7 +149,7 @@ impl Coverage {
 
     /// Returns the situations that are in `self` or in `other`.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }

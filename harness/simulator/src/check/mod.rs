@@ -130,7 +130,7 @@ impl ClientView {
 
 /// Checks the invariants of one run, and records its coverage.
 #[derive(Debug)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Checker {
     checked: Invariants,
     /// The accesses on which resources check fences.

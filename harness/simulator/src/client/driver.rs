@@ -29,7 +29,7 @@ use crate::clock::MICROSECOND;
 use crate::system::{Client, Input, Outbox};
 
 /// A process with a client and an application that uses it.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct NativeClient {
     machine: Machine,
     /// The latest time that the simulator has passed in. It never decreases, so the client reads a

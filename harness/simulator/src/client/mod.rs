@@ -51,7 +51,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every bug.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const ALL: [Self; 3] = [Self::ForgottenRelease, Self::LateRenewal, Self::SwappedAnswers];
 }
 

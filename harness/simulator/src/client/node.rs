@@ -11,7 +11,7 @@ use crate::system::Node;
 
 /// One node's data for one resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct NativeNode(Cell);
 
 impl Node for NativeNode {

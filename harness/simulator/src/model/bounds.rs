@@ -12,14 +12,14 @@ use redlatch_core::{Config, ConfigError, Drift, Quorum, QuorumError, Retry, Ttl,
 use crate::check::{Invariant, Situation};
 
 /// The maximum number of nodes in a model.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const MAX_NODES: usize = 5;
 /// The maximum number of clients in a model.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const MAX_CLIENTS: usize = 3;
 
 /// The value of `Bounds::quarantine_ticks` for a quarantine that never ends.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const FOR_GOOD: u8 = u8::MAX;
 /// The maximum number of grants whose fences a model remembers.
 pub(crate) const MAX_GRANTS: usize = 6;
@@ -134,20 +134,20 @@ pub struct Reductions {
 
 impl Reductions {
     /// All reductions. Redlatch's lock is explored with these.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const ALL: Self = Self { nodes: true, clients: true, lazy: true, retire: true, dead: true };
     /// No reductions.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const NONE: Self =
         Self { nodes: false, clients: false, lazy: false, retire: false, dead: false };
     /// The reductions that are sound for any lock and any node.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const CAUTIOUS: Self = Self { lazy: true, ..Self::NONE };
 }
 
 /// The invariants that the model can check. Only the simulator checks the remaining invariants,
 /// which concern the lock's clock, its events, or the resource.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const MODELLED: [Invariant; 8] = [
     Invariant::Witness,
     Invariant::Mutex,
@@ -247,7 +247,7 @@ impl Bounds {
     /// Creates an untimed model that checks fences, whatever clocks do. Each client has one
     /// attempt.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn fencing(nodes: usize, clients: usize) -> Self {
         Self {
             time: Time::Untimed,
@@ -323,7 +323,7 @@ impl Bounds {
 
     /// Describes the bounds in a few words, for a line of a report.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn name(&self) -> String {
         let mut parts = vec![format!("N{} K{}", self.nodes, self.clients)];
 
@@ -373,6 +373,6 @@ impl Bounds {
 
 impl Fences {
     /// All nodes start without a fence number and all clients propose 1, so fences count up from 1.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const COUNTED: Self = Self { proposals: [1; MAX_CLIENTS], initial: [0; MAX_NODES] };
 }

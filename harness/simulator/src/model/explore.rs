@@ -72,7 +72,7 @@ pub struct Outcome {
 impl Outcome {
     /// Returns the number of transitions per second and thread.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn rate(&self) -> u64 {
         let millis = u64::try_from(self.elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
         self.transitions * 1_000 / millis / self.threads.max(1) as u64
@@ -115,7 +115,7 @@ impl std::fmt::Display for Outcome {
 ///
 /// # Errors
 /// [`BoundsError`] if the bounds are invalid.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn explore_shipped(bounds: &Bounds, budget: &Budget) -> Result<Outcome, BoundsError> {
     explore(&Shipped, bounds, budget)
 }

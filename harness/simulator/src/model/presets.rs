@@ -9,7 +9,7 @@ use crate::check::Invariant;
 
 /// Returns models that together take less than a minute on two cores.
 #[must_use]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn every_commit() -> Vec<Bounds> {
     let exclusion = || Bounds::exclusion(3, 2);
     let fencing = || Bounds::fencing(3, 2);
@@ -50,7 +50,7 @@ pub fn every_commit() -> Vec<Bounds> {
 ///
 /// Fences on five nodes are omitted, because that model has more than 110 million states.
 #[must_use]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn nightly() -> Vec<Bounds> {
     let mut models = every_commit();
     models.extend([
@@ -64,7 +64,7 @@ pub fn nightly() -> Vec<Bounds> {
 /// Returns models for [`Shared`](crate::system::Shared), in which the first client writes and the
 /// other clients read.
 #[must_use]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn with_readers() -> Vec<Bounds> {
     let without_fence_checks = |bounds| Bounds {
         invariants: vec![Invariant::Witness, Invariant::Mutex],

@@ -19,7 +19,7 @@ use crate::history::{Answered, Asked, History, Process, TokenName, What, answer_
 use crate::system::{ModelClient, ModelNode, Request as _};
 
 /// The time between two steps in the history of a [`Story`].
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const STEP: TrueTime = 1_000_000;
 
 /// A placeholder for an unknown end time, later than any story. An event has to say when its key,

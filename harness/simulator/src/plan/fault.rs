@@ -42,7 +42,7 @@ pub enum Target {
 impl Target {
     /// Returns whether the fault targets this node itself.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn is_node(self, node: usize) -> bool {
         match self {
             Self::Node(target) => usize::from(target) == node,
@@ -53,7 +53,7 @@ impl Target {
 
     /// Returns whether the fault targets this client itself.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn is_client(self, client: usize) -> bool {
         match self {
             Self::Client(target) => usize::from(target) == client,
@@ -64,7 +64,7 @@ impl Target {
 
     /// Returns whether the fault affects the link between `client` and `node`.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn is_link(self, client: usize, node: usize) -> bool {
         match self {
             Self::Link(from, to) => usize::from(from) == client && usize::from(to) == node,
@@ -241,7 +241,7 @@ pub enum Direction {
 impl FaultKind {
     /// Returns the tiers that can inject this fault.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn tiers(&self) -> &'static [Tier] {
         use Tier::{Embedded, Live, Simulator};
         match self {
@@ -275,7 +275,7 @@ impl FaultKind {
 
     /// Returns the fault's name, without any numbers.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Crash { keep: Keep::All } => "crash",
@@ -331,7 +331,7 @@ impl FaultKind {
 
     /// Returns the fault's effect on its target.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn effect(&self) -> Effect {
         if matches!(self, Self::Pause | Self::Suspend) {
             Effect::Stops
@@ -344,14 +344,14 @@ impl FaultKind {
 
     /// Returns whether the fault is instantaneous, so that its duration is ignored.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn is_instant(&self) -> bool {
         self.effect() == Effect::Moment
     }
 
     /// Returns whether the fault acts on links between clients and nodes.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn is_of_links(&self) -> bool {
         matches!(
             self,
@@ -368,7 +368,7 @@ impl FaultKind {
 
     /// Returns whether the fault makes a node lose data that it has acknowledged.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const fn is_forgetful(&self) -> bool {
         matches!(
             self,

@@ -14,13 +14,13 @@ use crate::plan::PlanError;
 
 /// The maximum number of nodes. More nodes would expose no more bugs, because safety rests on the
 /// one node that two majorities share.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const MAX_NODES: usize = 7;
 /// The maximum number of clients.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const MAX_CLIENTS: usize = 5;
 /// The maximum number of resources. They share only the nodes.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const MAX_RESOURCES: usize = 2;
 /// The maximum of `horizon_ms`, the length of the period with faults: one day.
 const MAX_HORIZON_MS: usize = 86_400_000;
@@ -84,7 +84,7 @@ pub struct Older {
 
 /// Optionally fixes the numbers of nodes and clients, which are otherwise drawn at random.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Sizes {
     nodes: Option<u8>,
     clients: Option<u8>,
@@ -211,7 +211,7 @@ pub struct Work {
 impl Shape {
     /// Creates a shape with three nodes, two clients, a ttl of 100 ms, and a reliable network.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn calm() -> Self {
         Self {
             nodes: 3,
@@ -252,7 +252,7 @@ impl Shape {
 
     /// Returns the shape as `client` sees it, which differs if the client has the older settings.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn of_client(&self, client: usize) -> Self {
         let is_odd = client % 2 == 1;
         match self.older {
@@ -265,7 +265,7 @@ impl Shape {
     ///
     /// # Errors
     /// [`PlanError`] if the core rejects these settings.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn config(&self) -> Result<Config, PlanError> {
         let quorum = Quorum::of(self.nodes.into()).map_err(illegal_shape)?;
         let ttl = Ttl::from_millis(self.ttl_ms.into()).map_err(illegal_shape)?;

@@ -46,7 +46,7 @@ fn simpler_and_valid(plan: &Plan) -> Vec<Plan> {
 
 /// A plan that proptest can shrink.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct PlanTree(Shrinker<Plan>);
 
 impl ValueTree for PlanTree {

@@ -44,7 +44,7 @@ pub struct Case {
 impl Case {
     /// Creates the case of a run with a violation. `replay` is the command that reproduces it.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn of(counterexample: &Counterexample, tier: &str, replay: &str) -> Self {
         let Counterexample { plan, violation, history } = counterexample;
         Self { violation: Some(violation.clone()), ..Self::of_run(plan, history, tier, replay) }
@@ -100,7 +100,7 @@ pub struct Shape {
 impl Shape {
     /// Returns the shape of `plan`.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn of(plan: &Plan) -> Self {
         let plan::Shape { nodes, clients, resources, .. } = plan.shape;
         Self {
@@ -132,7 +132,7 @@ impl Fault {
 
     /// Describes a fault of `kind` on `target`, in a run with these numbers of clients and nodes.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn new(target: Target, kind: FaultKind, clients: u8, nodes: u8) -> Self {
         let processes = match target {
             Target::Node(node) => vec![Process::Node(node)],

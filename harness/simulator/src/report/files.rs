@@ -9,7 +9,7 @@ use super::{Case, timeline_html};
 
 /// The paths of a case's artefacts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Files {
     /// The folder.
     pub folder: PathBuf,
@@ -49,7 +49,7 @@ impl Files {
 ///
 /// # Errors
 /// If the folder or a file cannot be written.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn write(folder: impl AsRef<Path>, case: &Case) -> io::Result<Files> {
     let files = Files::of(folder.as_ref(), case);
     fs::create_dir_all(&files.folder)?;

@@ -11,7 +11,7 @@ use super::{Case, Files};
 
 /// A JUnit test suite: the outcomes of several scenarios.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Suite {
     /// The name of the suite.
     pub name: String,
@@ -21,7 +21,7 @@ pub struct Suite {
 
 /// The outcome of one scenario.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Outcome {
     /// The tier that ran the scenario, such as `sim`, `model`, `bugs` or `demo`.
     pub tier: String,
@@ -37,7 +37,7 @@ pub struct Outcome {
 
 /// The verdict on a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub enum CaseResult {
     /// No invariant was violated.
     Valid,
@@ -125,7 +125,7 @@ impl Outcome {
 
 /// Renders `suite` as JUnit XML, with one test case per scenario.
 #[must_use]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn junit(suite: &Suite) -> String {
     let elapsed: Duration = suite.outcomes.iter().map(|outcome| outcome.elapsed).sum();
 

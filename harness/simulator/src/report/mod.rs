@@ -53,7 +53,7 @@ pub fn timeline_html(case: &Case) -> String {
 
 /// Returns the timeline's data as JSON, for your own page that calls `show` or `draw` in `page/`.
 #[must_use]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn timeline_json(case: &Case) -> String {
     page::json(case, MAX_PAGE_BYTES)
 }

@@ -10,7 +10,7 @@ use super::{Axis, Case, Effect, Fault};
 
 /// The maximum size of a page. Only events are dropped to fit, so a page with very long strings can
 /// exceed the limit.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const MAX_PAGE_BYTES: usize = 300_000;
 
 const EVENT_SEPARATOR: &str = ",\n";

@@ -20,7 +20,7 @@ const CHUNK: u64 = 32;
 
 /// A range of seeds to run.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Campaign {
     /// The profile of the plans.
     pub profile: Profile,
@@ -41,7 +41,7 @@ pub struct Campaign {
 
 /// The results of a campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Report {
     /// The profile of the plans.
     pub profile: Profile,
@@ -68,7 +68,7 @@ pub struct Report {
 
 /// The verdict on a campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub enum Verdict {
     /// No invariant was violated, and each required situation occurred.
     Valid,

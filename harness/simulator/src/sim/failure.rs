@@ -35,7 +35,7 @@ pub struct Counterexample {
 impl Counterexample {
     /// Returns the simplest counterexample that shrinking finds for the same invariant.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn shrunk<S: System>(&self, system: &S, checked: Invariants) -> Self {
         let plan = shrink(system, &self.plan, self.violation.invariant, checked);
         match check_only(&plan, system, checked) {
@@ -108,7 +108,7 @@ pub fn replay<S: System>(
 /// Each random choice depends only on the seed and the identity of its event, so removing one part
 /// of a plan leaves the choices for the rest unchanged.
 #[must_use]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn shrink<S: System>(
     system: &S,
     plan: &Plan,

@@ -19,7 +19,7 @@
 
 mod access;
 mod campaign;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod contention;
 mod driver;
 mod execution;
@@ -52,7 +52,7 @@ pub mod clock {
 }
 
 /// Deterministic randomness, which depends only on its arguments.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod dice {
     pub use crate::dice::{Dice, fate, happens, mix, part};
 }

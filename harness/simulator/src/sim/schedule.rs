@@ -80,13 +80,13 @@ impl<E> Schedule<E> {
 
     /// Returns when the next event is due.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn next_at(&self) -> Option<TrueTime> {
         self.pending.last().map(|next| next.at)
     }
 
     /// Returns the pending events, in no particular order.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn pending(&self) -> impl Iterator<Item = &E> {
         self.events.iter().flatten()
     }

@@ -321,7 +321,7 @@ impl<'a, S: System> World<'a, S> {
 
     /// Returns the time of the next step.
     #[must_use]
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn next_step(&self) -> Option<TrueTime> {
         self.schedule.next_at()
     }

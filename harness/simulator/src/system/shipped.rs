@@ -115,7 +115,7 @@ fn waiting(op: &Op) -> Option<Waiting> {
 
 /// A [`Lock`] whose commands and events are drained after each input, as its contract requires.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct CoreClient {
     pub(crate) lock: Lock,
     /// The nonce of the latest acquire. Notifications for earlier acquires are ignored.

@@ -4,10 +4,10 @@
 //! process, [`check`] tests an adapter against the table in `rules`, and `manifest` loads the
 //! bundled adapters. [`native`] is the adapter for Redlatch's Rust client, built into this binary.
 
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod check;
 mod manifest;
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub mod native;
 mod process;
 mod protocol;

@@ -37,7 +37,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// It runs one operation at a time. After [`Hung`](AdapterError::Hung), the operation is still
 /// pending, and other requests fail until [`overdue`](Self::overdue) has fetched its reply.
 #[derive(Debug)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Adapter {
     process: Process,
     pipes: Pipes,
@@ -60,7 +60,7 @@ struct Outstanding {
 /// A client's reply, and the interval in which the operation took place.
 #[doc(alias = "Reply")]
 #[derive(Clone, Debug)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Answer<T> {
     /// The time just before the request was written.
     pub sent: Instant,
@@ -73,7 +73,7 @@ pub struct Answer<T> {
 
 /// A client's unsolicited report that a lock is lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Loss {
     /// The handle of the lost lock.
     pub handle: Handle,

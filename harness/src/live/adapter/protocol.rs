@@ -12,12 +12,12 @@ use super::redact::redact;
 use crate::live::secrets::hide_secrets;
 
 /// The version of the protocol that this harness speaks.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const VERSION: u32 = 1;
 
 /// The first request to a client.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Init {
     /// The URLs of the nodes, in the same order for all clients.
     pub nodes: Vec<String>,
@@ -29,7 +29,7 @@ pub struct Init {
 
 /// The lock settings of a run. A client ignores any setting that it does not support.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Options {
     /// The longest ttl that the harness will request.
     pub max_ttl: Duration,
@@ -58,13 +58,13 @@ pub struct Hello {
 
 impl Hello {
     /// Returns whether the client declares `ability`.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn can(&self, ability: Ability) -> bool {
         self.abilities.contains(&ability)
     }
 
     /// Returns the key of a resource's lock on each node.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn key_of(&self, resource: &str) -> String {
         self.key.replace("{resource}", resource)
     }
@@ -109,7 +109,7 @@ pub enum Ability {
 /// The client's name for a lock that it holds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Handle(String);
 
 impl Handle {
@@ -127,7 +127,7 @@ impl fmt::Display for Handle {
 
 /// A lock as it was granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub struct Grant {
     /// The client's name for the lock.
     pub handle: Handle,
@@ -164,7 +164,7 @@ pub enum FailureKind {
 
 impl FailureKind {
     /// Returns the name of this kind in the protocol.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             Self::Contended => "contended",

@@ -53,7 +53,7 @@ pub enum Fsync {
 
 /// The `maxmemory-policy`: which keys a node evicts when it runs out of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub enum Eviction {
     /// Evicts nothing, and rejects writes (`noeviction`).
     Refuse,

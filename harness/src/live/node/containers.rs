@@ -33,11 +33,11 @@ use crate::live::workspace::{self, Workspace};
 use crate::port::Port;
 
 /// The image that `scripts/live-image.sh` builds. It is the default if it exists.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const BUILT_IMAGE: &str = "redlatch-live-redis:latest";
 
 /// The default image if [`BUILT_IMAGE`] does not exist. It is pulled if necessary.
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub const KNOWN_IMAGE: &str = "redis:8";
 
 /// The path at which the node's folder is mounted in its container.

@@ -151,7 +151,7 @@ pub enum Ability {
 
 impl Ability {
     /// All abilities.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub const ALL: [Self; 7] = [
         Self::Process,
         Self::Pause,

@@ -46,7 +46,7 @@ impl Plan {
     ///
     /// # Errors
     /// [`PlanError`] if it has too many nodes or clients, or a fault that is not simulated.
-    #[cfg_attr(not(all_promised), doc(hidden))]
+    #[doc(hidden)]
     pub fn simulated(
         &self,
         system: &impl System,

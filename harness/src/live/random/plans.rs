@@ -35,7 +35,7 @@ const MIN_CLIENTS: u8 = 2;
 /// Shrinking leaves out faults and clients. It does not search for the shortest durations, because
 /// each plan takes seconds to run on real servers.
 #[must_use]
-#[cfg_attr(not(all_promised), doc(hidden))]
+#[doc(hidden)]
 pub fn plans(sizes: Sizes) -> Plans {
     // Assume a client without optional features, and nodes that support every fault.
     let scope = Scope::Claimed(Vec::new());
