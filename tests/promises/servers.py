@@ -34,8 +34,10 @@ def reserve_port() -> str:
 class Server:
     """A server that keeps its data when it is killed."""
 
-    def __init__(self, folder: str, *options: str, port: str = "") -> None:
-        self.port, self.options = port or reserve_port(), options
+    def __init__(
+        self, folder: str, *options: str, port: str = "", env: dict[str, str] | None = None
+    ) -> None:
+        self.port, self.options, self.env = port or reserve_port(), options, env
         self.folder, self.url = folder, f"redis://127.0.0.1:{self.port}"
         self.start()
 
@@ -43,7 +45,7 @@ class Server:
         place = ["--bind", "127.0.0.1", "--port", self.port, "--dir", self.folder]
         data = ["--save", "", "--appendonly", "yes", "--appendfsync", "no"]
         command = ["redis-server", *self.options, *place, *data]
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL, env=self.env)
         until("the server answers", lambda: self.ask("PING") == ["PONG"])
 
     def kill(self) -> None:

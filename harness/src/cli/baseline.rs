@@ -209,6 +209,21 @@ mod tests {
     }
 
     #[test]
+    fn the_baselines_of_releases_accept_their_failures_and_no_others() {
+        let released = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/promises/released");
+        for commit in ["d5ddf26", "738f3016"] {
+            let file = format!("{released}/{commit}/baseline.txt");
+            let text = std::fs::read_to_string(file).expect("a record");
+            let baseline = Baseline::parse(&text).expect("a baseline");
+
+            assert!(baseline.accepts("calm", "two holders"), "{commit}");
+            assert!(baseline.accepts("node-hung", "hangs"), "{commit}");
+            assert!(!baseline.accepts("calm", "hangs"), "{commit}");
+            assert_eq!(baseline.updated(&Tally::default()), text);
+        }
+    }
+
+    #[test]
     fn an_error_names_its_line() {
         for (line, words) in [
             ("node-hang: hangs", "line 3: unknown scenario \"node-hang\""),
