@@ -69,7 +69,7 @@ test-failovers ROWS="": build-commands pack
 test-services *ARGS: build-commands
     PYTHONPATH=tests/promises python3 -B -m unittest discover --verbose --start-directory tests/services {{ ARGS }}
 
-# Test the programs, files and clients of earlier releases, e.g. `just test-promises -k Surface`
+# Test the last release's examples and clients, and stored data, e.g. `just test-promises -k Surface`
 test-promises *ARGS: build-commands pack
     python3 -B -m unittest discover --verbose --start-directory tests/promises {{ ARGS }}
 
@@ -141,7 +141,7 @@ fmt *ARGS:
     cargo fmt --manifest-path examples/worker-rs/Cargo.toml {{ ARGS }}
     cargo fmt --manifest-path examples/wasi/Cargo.toml {{ ARGS }}
 
-# Record today's API, flags, JSON and keys in tests/promises; commit the result with the change
+# Record today's API, flags, JSON and metrics in tests/promises; commit the result with the change
 record-surface: build-commands
     {{ with_glue }} node {{ npm }}/scripts/build.js
     python3 -B tests/promises/surface.py
@@ -231,7 +231,7 @@ build-plugin:
 
 [private]
 build-promises:
-    cd tests/promises && python3 -B -c 'import test_promises; test_promises.prebuild()'
+    python3 -B tests/promises/last_release.py
 
 [private]
 lint: (fmt "--check")
@@ -338,10 +338,6 @@ test-plugin:
 [private]
 test-site:
     {{ node_test }} docs/site/test.js
-
-[private]
-test-all-releases: build-commands pack
-    REDLATCH_ALL_RELEASES=1 python3 -B -m unittest discover --verbose --buffer --start-directory tests/promises -k old_and_new_clients
 
 [private]
 simulate-more: (sim "--first $(first_seed) --seeds 1000000") \

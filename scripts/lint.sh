@@ -11,7 +11,7 @@ crates/redlatch-wasm/npm/test/node_modules/.bin/biome ci --error-on-warnings
 "$bin/ruff" check --quiet --config scripts/ruff.toml
 "$bin/ruff" format --quiet --config scripts/ruff.toml --check
 # One at a time: they are programs, and several have one name.
-git ls-files '*.py' ':!*/released/*' ':!*/test_*' ':!harness/tests' | xargs -n 1 "$bin/mypy" \
+git ls-files '*.py' ':!*/test_*' ':!harness/tests' | xargs -n 1 "$bin/mypy" \
     --cache-dir target/mypy --check-untyped-defs --ignore-missing-imports --no-error-summary
 # Rows of tables cannot be wrapped.
 if LC_ALL=C.UTF-8 git --no-pager grep -nP '^(?=.{101}) *(//[/!]?|/\*\*|\*|#|--) (?!\|)' -- \

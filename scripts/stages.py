@@ -90,7 +90,6 @@ NIGHTLY_MODULE = "nightly::"
 # These stages filter tests, and test runners succeed if a filter matches nothing. So a stage fails
 # unless each of these is part of the name of a test that has passed.
 SELECTED = {
-    "test-all-releases": ["old_and_new_clients"],
     "test-seeds": ["simulated::", "holders::"],
     "test-harness": [NIGHTLY_MODULE],
 }
@@ -110,7 +109,7 @@ REST = {
     "live": Stage("the harness with the native driver", "prepare", REAL_TIME),
     "test-faults": Stage("the harness with all other clients", "prepare build-tests", REAL_TIME),
     "other-rust": Stage("all other tests in Rust", "prepare build-tests", REAL_TIME),
-    "build-promises": making("the programs of earlier releases", "prepare", is_background=True),
+    "build-promises": making("the clients of the last release", "prepare", is_background=True),
     # These two hold the lock of the build folder, for which other calls of cargo would wait.
     "build-edge": checking("the test programs of edge Rust", "prepare", "test-faults"),
     "check-rust": checking("clippy, rustdoc, and the core without std", "prepare", "test-faults"),
@@ -130,7 +129,7 @@ REST = {
     ),
     # It starts dozens of processes at once, as the table does.
     "test-promises": Stage(
-        "earlier releases against today's", "build-promises", f"{REAL_TIME} test-conformance"
+        "the last release, and stored data", "build-promises", f"{REAL_TIME} test-conformance"
     ),
     "failovers": Stage("some failovers of each topology", "prepare", REAL_TIME),
     "test-services": Stage("the command below a service manager", "prepare", REAL_TIME),
@@ -147,7 +146,6 @@ SLOW_STAGES = {
     "test-oldest": "the published crates with the oldest versions of their dependencies",
     "test-servers": "the native driver on each version of Redis, Valkey and Kvrocks",
     "test-failovers": "each failover of each topology, with each client",
-    "test-all-releases": "clients of all releases side by side",
     "test-seeds": "the simulated tests with the seeds of this night",
     "test-load-map": "each cell of the load map, with each client",
     "simulate-more": "a million seeds, larger models and more properties",

@@ -22,9 +22,7 @@ def facts(root: Path) -> Iterator[str]:
     rustdoc = root / "target/rustdoc-json"
     rustdoc.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n')
     rustdoc.chmod(0o755)
-    # `all_promised` shows the items that are hidden from readers, but promised.
-    options = "-Zunstable-options --output-format json --cfg all_promised"
-    flags = {"RUSTDOC": str(rustdoc), "RUSTDOCFLAGS": options}
+    flags = {"RUSTDOC": str(rustdoc), "RUSTDOCFLAGS": "-Zunstable-options --output-format json"}
     command = "cargo doc --locked --quiet --workspace --all-features --no-deps --lib"
     # With an example, the dependencies have the features with which clippy has checked them.
     command += " --example quick_start"

@@ -1,8 +1,8 @@
 """Everything that programs can rely on, as one fact a line.
 
-`just record-surface` writes them to `surface.txt`, and the declarations of the npm package to `types`. The
-promises hold as long as no fact of a release goes missing. In a line `X has A B`, each word is a
-fact. `X is that of CRATE` also stands for the facts of that crate's item with the same name.
+`just record-surface` writes them to `surface.txt`, and the declarations of the npm package to
+`types`. The next release is compared with these files. In a line `X has A B`, each word is a fact.
+`X is that of CRATE` also stands for the facts of that crate's item with the same name.
 """
 
 import json
@@ -15,16 +15,17 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import rust_api
-from servers import Server, start_servers, until
+from servers import Server, start_servers
+from shown import only_shown
 
 
 def facts(root: Path) -> list[str]:
     programs = root / "target/debug"
-    found = [*rust_api.facts(root), *declarations(root), *metrics(root), *scripts(root)]
+    found = [*rust_api.facts(root), *declarations(root), *metrics(root)]
     found += [*flags(programs / "redlatch"), *flags(programs / "redlatch-harness")]
     found += histories(programs / "redlatch-harness")
     with start_servers(1) as [server]:
-        found += [*stored(programs / "redlatch", server), *outputs(programs / "redlatch", server)]
+        found += outputs(programs / "redlatch", server)
     copies = set(reexported(found))
     if not copies.issubset(found):
         raise ValueError(f"a re-export differs from its original: {copies.difference(found)}")
@@ -70,6 +71,34 @@ def missing(released: list[str], today: list[str]) -> list[str]:
             yield from (f"{subject}{has}{part}" for part in parts.split())
 
     return sorted(set(single(released)) - set(single(today)))
+
+
+def unexplained(gone: list[str], changelog: str) -> list[str]:
+    """Returns the missing facts for which the newest version of the changelog has no upgrade step.
+
+    A step has to name, in backticks, the item that has changed, or a missing item that contains it.
+    """
+    newest = changelog.split("\n## ")[1]
+    steps = "".join(re.findall(r"^### Upgrade from .*\n((?:(?!#).*\n)*)", newest, re.MULTILINE))
+    named = set(re.findall(r"[\w-]+", " ".join(re.findall(r"`(.*?)`", steps))))
+
+    explained = [fact for fact in gone if name_of(fact) in named]
+    owners = tuple(path_of(fact) + end for fact in explained for end in ("::", " has "))
+    return [fact for fact in gone if fact not in explained and not fact.startswith(owners)]
+
+
+def path_of(fact: str) -> str:
+    """Cuts the signature off a fact about a Rust item."""
+    path = re.match(r"\w+(::\w+)+(?![\w:]* has )", fact)
+    return path[0] if path else fact
+
+
+def name_of(fact: str) -> str:
+    """Returns the name that a user knows: of a method, a flag, a field of JSON, or an exit code."""
+    subject, _, part = path_of(fact).partition(" has ")
+    if part.startswith("."):
+        return re.findall(r"\w+", part)[0]
+    return re.findall(r"[\w-]+", part or subject)[-1]
 
 
 def run(*command: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
@@ -123,39 +152,6 @@ def outputs(redlatch: Path, server: Server) -> Iterator[str]:
     yield f"release of what is no lease has exit={ended.returncode}"
 
 
-def stored(redlatch: Path, server: Server) -> Iterator[str]:
-    """The keys and channels on a node while one client holds a permit and another one waits."""
-
-    def form(text: str) -> str:
-        text = re.sub(r"[0-9a-f]{32,}", lambda found: f"HEX{len(found[0])}", text)
-        # A list ends with the name of its client, which has the host and the process id in it.
-        text = re.sub(r"/_\S*", "/_CLIENT", text)
-        return re.sub(r"\b[0-9a-f]{10,16}\b", "ID", text)
-
-    node = ["-n", server.url, "--key-prefix=p:", "--restart-guard=1h", "--node-timeout=9s"]
-    run(redlatch, "declare-fresh", *node)
-    run(redlatch, "acquire", *node, "--ttl=1h", "job#1")
-    run(redlatch, "run", *node, "--limit=1", "--wait=1s", "job", "--", "true")
-    with subprocess.Popen([redlatch, "acquire", "-q", *node, "--wait=1m", "job#1"]) as waiter:
-        until(
-            "it waits in a queue",
-            lambda: server.ask("SCAN", "0", "COUNT", "99", "TYPE", "zset")[1:],
-        )
-        yield has("channel", map(form, server.ask("PUBSUB", "CHANNELS")))
-        for key in server.ask("KEYS", "*"):
-            [kind] = server.ask("TYPE", key)
-            value = server.ask(*(["ZRANGE", key, "0", "0"] if kind == "zset" else ["GET", key]))
-            parts = [] if ":client:" in key else form(" ".join(value)).split()
-            yield has(f"key {form(key)}", [kind, *parts])
-        waiter.kill()
-
-
-def scripts(root: Path) -> Iterator[str]:
-    """Users who may not send scripts call them by their hashes."""
-    source = (root / "crates/redlatch-core/src/wire/script.rs").read_text()
-    return (f"script {sha1}" for sha1 in re.findall(r'"([0-9a-f]{40})"', source))
-
-
 def histories(harness: Path) -> Iterator[str]:
     with tempfile.TemporaryDirectory() as folder:
         run(harness, "bugs", "--stories", "--out", folder, "M01", "M02", "M03", "M05")
@@ -177,7 +173,7 @@ def metrics(root: Path) -> Iterator[str]:
 
 
 def declarations(root: Path) -> Iterator[str]:
-    """The names in the npm package. Its compiler compares their types: see `test_promises.py`."""
+    """The names in the npm package. Its compiler compares their types: see `test_surface.py`."""
     package = root / "crates/redlatch-wasm/npm"
     yield has("npm", json.loads((package / "package.json").read_text())["exports"])
     yield has(
@@ -192,5 +188,6 @@ def declarations(root: Path) -> Iterator[str]:
 
 if __name__ == "__main__":
     here = Path(__file__).resolve().parent
-    (here / "surface.txt").write_text("".join(f"{fact}\n" for fact in facts(here.parents[1])))
+    promised = only_shown(facts(here.parents[1]), here.parents[1])
+    (here / "surface.txt").write_text("".join(f"{fact}\n" for fact in promised))
     write_types(here / "types", types(here.parents[1]))

@@ -7,8 +7,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from last_release import REDLATCH, checkout, run
 from servers import Server, reserve_port, until
-from test_promises import PRERELEASE, REDLATCH, RELEASES, checkout, run
 
 # For each server that has to get the lock: addresses, and their databases. An address without a
 # port is missing, because it would need a server on a fixed one.
@@ -186,10 +186,7 @@ class Addresses(unittest.TestCase):
 
     def test_no_scheme_of_a_guide_is_left_out(self):
         tested = {form.split(":")[0] for forms in ADDRESSES.values() for form, _ in forms}
-        for release in set(RELEASES) - {PRERELEASE}:
-            docs = checkout(release.name) / "docs"
-            pages = (docs / it for it in ("connections.md", "nodes.md", "addresses.md", "guide.md"))
-            guide = next(it for it in pages if it.exists()).read_text()
-            schemes = set(re.findall(r"`((?:redis|valkey|unix)[\w+]*)://", guide))
-            self.assertTrue(schemes)
-            self.assertLessEqual(schemes, tested)
+        guide = (checkout() / "docs/connections.md").read_text()
+        schemes = set(re.findall(r"`((?:redis|valkey|unix)[\w+]*)://", guide))
+        self.assertTrue(schemes)
+        self.assertLessEqual(schemes, tested)

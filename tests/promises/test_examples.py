@@ -1,4 +1,4 @@
-"""The examples in the docs of each release work with today's command, package and crates."""
+"""The examples in the docs of the last release work with today's CLI, package and crates."""
 
 import functools
 import re
@@ -9,20 +9,9 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from last_release import HARNESS, NPM, ROOT, TOKIO_FEATURES, WORK, checkout, environment, run
 from servers import start_servers, until
-from test_promises import (
-    NPM,
-    PRERELEASE,
-    RELEASES,
-    ROOT,
-    TOKIO_FEATURES,
-    WORK,
-    checkout,
-    environment,
-    run,
-)
 
-COMMITS = [it.name for it in RELEASES if it != PRERELEASE]
 # `redlatch` as a command: not a crate to add, a folder, or `redlatch-harness`.
 CALL = re.compile(r"(^|\$\(|\| |^flock \S+ )redlatch (?=[a-z-]+( |$))")
 # Prose that names a command or a flag, without the arguments that it needs.
@@ -51,19 +40,17 @@ UNRUNNABLE = {
 }
 
 
-def of_each_release(find):
-    """Maps each example to a place that has it. Fails if a release has none."""
-    examples = {}
-    for commit in COMMITS:
-        found = {code: f"{commit}:{place}" for place, code in find(checkout(commit))}
-        assert found, f"{find.__name__} finds nothing in {commit}"
-        examples |= found
+def released(find):
+    """Maps each example to a place that has it. Fails if there is none."""
+    examples = {code: str(place) for place, code in find(checkout())}
+    assert examples, f"{find.__name__} finds nothing"
     return examples
 
 
 @functools.cache
 def pages(tree):
-    return {file.relative_to(tree): file.read_text() for file in sorted(tree.rglob("*.md"))}
+    files = sorted(it for it in tree.rglob("*.md") if "node_modules" not in it.parts)
+    return {file.relative_to(tree): file.read_text() for file in files}
 
 
 def blocks(text, *languages):
@@ -126,13 +113,15 @@ def rust_programs(tree):
 
 
 def rustdoc(tree):
-    for file in sorted(tree.glob("crates/redlatch/src/**/*.rs")):
+    core = [tree / "crates/redlatch-core/src" / name for name in ("lib.rs", "session.rs")]
+    for file in [*sorted(tree.glob("crates/redlatch/src/**/*.rs")), *core]:
         # Their features would need another build of the crate.
         if file.stem in ("fake", "metrics", "clock_faults"):
             continue
         text = file.read_text().replace('env!("CARGO_MANIFEST_DIR")', f'"{tree}/crates/redlatch"')
         lines = re.findall(r"^ *//[/!] ?(?:#(?: |$))?(.*\n)", text, re.MULTILINE)
-        yield from ((file.relative_to(tree), it) for it in blocks("".join(lines), "", "no_run"))
+        docs = "".join(lines).replace('#[cfg(feature = "alloc")]', "")
+        yield from ((file.relative_to(tree), it) for it in blocks(docs, "", "no_run"))
 
 
 def never_called(examples):
@@ -201,7 +190,7 @@ class Examples(unittest.TestCase):
             (self.folder / name).chmod(0o755)
         self.env["PATH"] = f"{self.folder}:{self.env['PATH']}"
 
-        for line, place in of_each_release(shell_lines).items():
+        for line, place in released(shell_lines).items():
             script = re.sub(r" (/usr/local/bin|/run)/", " ./", with_urls_of(self.servers, line))
             script = re.sub(r"/etc/\S+\.toml", "/dev/null", script)
             # These are about a lock that is held.
@@ -230,18 +219,24 @@ class Examples(unittest.TestCase):
         self.shell("redlatch run --wait 10s deploy -- redis-cli -s socket ping")
 
     def test_a_script_runs_with_64_open_files(self):
-        script = RELEASES[0].with_name("45a02a2") / "program.sh"
-        self.assertEqual(self.shell(f"ulimit -n 64; . '{script}'").count("with fence"), 3)
+        for command in "run --once 10m", "lead", "run --limit 3":
+            self.forget()
+            self.assertEqual(self.shell(f"ulimit -n 64; redlatch {command} a -- echo ran"), "ran\n")
+
+    def test_the_adapter_follows_the_protocol(self):
+        [python] = ROOT.glob("target/adapters/plain/**/bin/python")
+        adapter = checkout() / "harness/adapters/plain/adapter.py"
+        run(HARNESS, "adapter", "check", "--", python, adapter)
 
     def test_configuration_files_name_the_nodes(self):
         del self.env["REDLATCH_NODES"]
-        for text, place in of_each_release(configurations).items():
+        for text, place in released(configurations).items():
             (self.folder / "nodes.toml").write_text(with_urls_of(self.servers, text))
             with self.subTest(place):
                 self.shell("redlatch run --config nodes.toml job -- true")
 
     def test_the_rights_of_an_acl_line_suffice(self):
-        for line, place in of_each_release(acl_lines).items():
+        for line, place in released(acl_lines).items():
             self.shell("redlatch load-scripts")
             for server in self.servers:
                 server.ask("ACL", "DELUSER", "a")
@@ -251,7 +246,7 @@ class Examples(unittest.TestCase):
                 self.shell(f"REDLATCH_NODES={nodes} redlatch run --key-prefix a: job -- true")
 
     def test_javascript_programs_take_their_locks(self):
-        for code, place in of_each_release(javascript).items():
+        for code, place in released(javascript).items():
             if any(mark in code for mark in UNRUNNABLE):
                 continue
             file = NPM / "released-example.mjs"
@@ -274,7 +269,7 @@ class Examples(unittest.TestCase):
         for module in "cloudflare:workers", "hono", "bullmq", "*/payments.js":
             rest += f'declare module "{module}";'
         (folder / "rest.d.ts").write_text(rest)
-        for number, (code, place) in enumerate(of_each_release(javascript).items()):
+        for number, (code, place) in enumerate(released(javascript).items()):
             if any(mark in code for mark in UNRUNNABLE):
                 # Without a type, nothing that is done with the variable would be checked.
                 typed = code.replace("let redlatch;", "/** @type {Redlatch} */ let redlatch;")
@@ -285,8 +280,8 @@ class Examples(unittest.TestCase):
         run("../node_modules/.bin/tsc", *options.split(), *folder.iterdir(), cwd=NPM)
 
     def test_rust_programs_take_their_locks_and_the_api_docs_compile(self):
-        parts = never_called(of_each_release(rustdoc))
-        *programs, _ = build_all(of_each_release(rust_programs) | {parts: "rustdoc"})
+        parts = never_called(released(rustdoc))
+        *programs, _ = build_all(released(rust_programs) | {parts: "rustdoc"})
         # Side by side, because some work for ten seconds.
         started = [(self.start(file, code), code, place) for file, code, place in programs]
         for (process, log), code, place in started:
@@ -295,6 +290,9 @@ class Examples(unittest.TestCase):
                     interrupt(process, log, "scheduling with fence")
                 self.assertEqual(process.wait(120), 0, log.read_text())
                 self.assertRegex(log.read_text(), "with fence|step 10 of 10")
+
+    def test_the_example_projects_compile(self):
+        check_projects()
 
     def start(self, program, code):
         servers = self.enterContext(start_servers(3))
@@ -324,7 +322,6 @@ def build_all(programs):
     (project / "Cargo.toml").write_text(f"""
         package = {{ name = "examples", edition = "2024" }}
         profile.dev.debug = false
-        lints.rust.deprecated = "allow"
         [workspace]
         [dependencies]
         redlatch = {{ path = "{ROOT}/crates/redlatch", default-features = false }}
@@ -343,3 +340,19 @@ def build_all(programs):
         built.append((WORK / "target/debug" / name, code, place))
     run("cargo", "build", "--quiet", "--target-dir", WORK / "target", cwd=project)
     return built
+
+
+def check_projects():
+    """Checks the projects that users copy, in a workspace whose other crates are today's."""
+    projects = ["examples/cargo-test", "examples/fred", "examples/plugin"]
+    workspace = WORK / "projects"
+    for name in projects:
+        shutil.copytree(checkout() / name, workspace / name, dirs_exist_ok=True)
+        manifest = workspace / name / "Cargo.toml"
+        manifest.write_text(manifest.read_text().replace('"../../', f'"{ROOT}/'))
+
+    text = (ROOT / "Cargo.toml").read_text().replace('path = "', f'path = "{ROOT}/')
+    text = re.sub(r"(?s)members = \[.*?\]", f"members = {projects}", text)
+    (workspace / "Cargo.toml").write_text(text)
+    shutil.copy(ROOT / "Cargo.lock", workspace)
+    run("cargo", "check", "--all-targets", "--target-dir", WORK / "target", cwd=workspace)

@@ -1,4 +1,5 @@
-//! Takes turns on one lock until it is killed. Every version of the client builds this unchanged.
+//! Takes turns on one lock until it is killed, with a task for each name in its arguments. Names
+//! that begin with `reader` share the lock. Today's client and the last release both build this.
 
 use std::time::Duration;
 
@@ -7,10 +8,18 @@ use redlatch::{Options, Redlatch};
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let redlatch = Redlatch::new(std::env::var("REDLATCH_NODES")?.split(','))?;
-    let name = std::env::args().nth(1).unwrap_or_default();
     let hold = Duration::from_millis(std::env::var("HOLD_MS")?.parse()?);
+    for name in std::env::args().skip(1) {
+        tokio::spawn(take_turns(redlatch.clone(), name, hold));
+    }
+    std::future::pending().await
+}
+
+async fn take_turns(redlatch: Redlatch, name: String, hold: Duration) {
+    let options = Options::new(Duration::from_secs(5));
+    let options = if name.starts_with("reader") { options.shared() } else { options };
     loop {
-        match redlatch.acquire("turn", Options::new(Duration::from_secs(5))).await {
+        match redlatch.acquire("turn", options).await {
             Ok(guard) => {
                 println!("in {name} {}", guard.fence().unwrap_or(0));
                 tokio::time::sleep(hold).await;
