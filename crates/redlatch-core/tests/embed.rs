@@ -1,12 +1,11 @@
 //! The sans-IO client, which consumes and produces bytes. The simulator runs it under faults.
-#![expect(deprecated, reason = "`Client` has to keep working")]
 
 use std::iter::from_fn;
 use std::time::Duration;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use redlatch_core::embed::{Action, Client, ConnectionId, Endpoint, LockId};
+use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
 use redlatch_core::wire::ACQUIRE;
 use redlatch_core::{Cause, Config, Event, Instant, Quorum, Released, Renewal, Retry, Ttl};
 
@@ -20,22 +19,24 @@ fn config(nodes: usize) -> Config {
     config.with_retry(Retry::never())
 }
 
-fn acquiring(url: &str, config: Config) -> Client {
-    let mut client = Client::new(&[url], "report", config).expect("a client");
-    client.acquire(NOW, [0xab; 16], WALL).expect("it is idle");
-    client
+fn acquiring(url: &str, config: Config) -> (Endpoint, LockId) {
+    let mut endpoint = Endpoint::new(&[url]).expect("a node");
+    let lock = endpoint.acquire(NOW, "report", config, [0xab; 16], WALL).expect("a name");
+    (endpoint, lock)
 }
 
 /// Returns the connection that the client opens, and its address.
-fn connect(client: &mut Client) -> (ConnectionId, String) {
-    let Some(Action::Connect(id, address)) = client.poll_action() else { panic!("no connection") };
+fn connect(endpoint: &mut Endpoint) -> (ConnectionId, String) {
+    let Some(Action::Connect(id, address)) = endpoint.poll_action() else {
+        panic!("no connection")
+    };
     (id, address)
 }
 
 /// Returns the arguments that the client sends.
-fn sent(client: &mut Client) -> String {
+fn sent(endpoint: &mut Endpoint) -> String {
     let bytes = |action| if let Action::Send(_, bytes) = action { bytes } else { Vec::new() };
-    let text = String::from_utf8(from_fn(|| client.poll_action()).flat_map(bytes).collect());
+    let text = String::from_utf8(from_fn(|| endpoint.poll_action()).flat_map(bytes).collect());
     text.expect("text")
         .lines()
         .filter(|it| !it.starts_with(['*', '$']))
@@ -51,11 +52,11 @@ fn commands_wait_for_the_login_and_the_database_of_the_url() {
         (" a:1/3\n", "a:1", "SELECT 3", 1),
         ("redis+unix:///run/r@1.sock?db=2&pass=x", "/run/r@1.sock", "AUTH x SELECT 2", 2),
     ] {
-        let mut client = acquiring(url, config(1));
-        let (id, to) = connect(&mut client);
-        assert_eq!((&*to, &*sent(&mut client)), (address, handshake));
-        client.handle_bytes(NOW, id, &b"+OK\r\n".repeat(answers));
-        assert!(sent(&mut client).starts_with("EVALSHA"));
+        let (mut endpoint, _) = acquiring(url, config(1));
+        let (id, to) = connect(&mut endpoint);
+        assert_eq!((&*to, &*sent(&mut endpoint)), (address, handshake));
+        endpoint.handle_bytes(NOW, id, &b"+OK\r\n".repeat(answers));
+        assert!(sent(&mut endpoint).starts_with("EVALSHA"));
     }
 }
 
@@ -71,22 +72,25 @@ fn unsafe_settings_are_refused() {
         (&["a:1", "redis://b?pass=x@sesame"], "ambiguous"),
         (&["a:1", "redis://:sesame@b,redis://:sesame@c"], "one server"),
     ] {
-        let error = Client::new(nodes, "report", config(2)).expect_err(word).to_string();
+        let acquire = |mut it: Endpoint| it.acquire(NOW, "report", config(2), [1; 16], WALL);
+        let error = Endpoint::new(nodes).and_then(acquire).expect_err(word).to_string();
         assert!(error.contains(word) && !error.contains("sesame"), "{error}");
     }
     let short = Ttl::from_millis(1).expect("a ttl");
-    let error = acquiring("a:1", config(1)).with_restart_guard(short).expect_err("too short");
+    let mut endpoint = Endpoint::new(&["a:1"]).expect("a node").with_restart_guard(short);
+    let error = endpoint.acquire(NOW, "report", config(1), [1; 16], WALL).expect_err("too short");
     assert!(error.to_string().contains("guard"));
 }
 
 #[test]
 fn a_refused_login_ends_the_wait_and_its_error_has_no_secret() {
-    let mut client = acquiring("redis://:sesame@a", config(1).with_retry(Retry::within(WALL)));
-    let (id, _) = connect(&mut client);
-    client.handle_bytes(NOW, id, b"-WRONGPASS sesame, abababababababab.\r\n");
-    let error = client.outcome().expect("an end").expect_err("no lock");
+    let (mut endpoint, lock) =
+        acquiring("redis://:sesame@a", config(1).with_retry(Retry::within(WALL)));
+    let (id, _) = connect(&mut endpoint);
+    endpoint.handle_bytes(NOW, id, b"-WRONGPASS sesame, abababababababab.\r\n");
+    let error = endpoint.outcome(lock).expect("an end").expect_err("no lock");
     assert!(error.is_denied() && error.to_string().contains("a:6379: WRONGPASS ***, ***; correct"));
-    assert!(!sent(&mut client).contains("EVAL"));
+    assert!(!sent(&mut endpoint).contains("EVAL"));
 }
 
 #[test]
@@ -105,10 +109,10 @@ fn other_data_is_not_blamed_on_another_client() {
     for (left, holder, says) in
         [(9, 7, "another client"), (9, 0, "another library"), (-1, 7, "never expires")]
     {
-        let mut client = acquiring("a:1", config(1));
-        let request = client.poll_request().expect("an acquire");
-        client.handle_reply(NOW, request.id, &[0, left, 0, WALL.as_micros() as i64, holder]);
-        let error = client.outcome().expect("an end").expect_err("no lock");
+        let (mut endpoint, lock) = acquiring("a:1", config(1));
+        let request = endpoint.poll_request().expect("an acquire");
+        endpoint.handle_reply(NOW, request.id, &[0, left, 0, WALL.as_micros() as i64, holder]);
+        let error = endpoint.outcome(lock).expect("an end").expect_err("no lock");
         assert!(error.to_string().contains(says), "{error}");
     }
 }
@@ -119,10 +123,10 @@ fn a_missing_script_is_recognised_as_redis_rs_prints_it() {
         "NoScript: No matching script. Please use EVAL.",
         "NoPerm: User app has no permissions to run this command",
     ] {
-        let mut client = acquiring("a:1", config(1));
-        let first = client.poll_request().expect("an acquire");
-        client.handle_error(NOW, first.id, error);
-        assert_eq!(client.poll_request().expect("another way").args[0], b"EVAL", "{error}");
+        let (mut endpoint, _) = acquiring("a:1", config(1));
+        let first = endpoint.poll_request().expect("an acquire");
+        endpoint.handle_error(NOW, first.id, error);
+        assert_eq!(endpoint.poll_request().expect("another way").args[0], b"EVAL", "{error}");
     }
 }
 
@@ -167,50 +171,54 @@ fn a_slow_loop_keeps_its_lock_only_if_it_takes_all_replies_that_have_arrived() {
 
 #[test]
 fn a_request_falls_back_to_the_text_and_counts_once() {
-    let mut client = acquiring("a:1", config(1));
-    let first = client.poll_request().expect("an acquire");
-    client.handle_error(NOW, first.id, "NOSCRIPT");
-    let second = client.poll_request().expect("another way");
+    let (mut endpoint, lock) = acquiring("a:1", config(1));
+    let first = endpoint.poll_request().expect("an acquire");
+    endpoint.handle_error(NOW, first.id, "NOSCRIPT");
+    let second = endpoint.poll_request().expect("another way");
     assert_eq!(second.args[0], b"EVAL");
-    client.handle_reply(NOW, first.id, &[1, WALL.as_micros() as i64]);
-    assert_eq!(client.outcome(), None);
-    client.handle_reply(NOW, second.id, &[1, WALL.as_micros() as i64]);
-    assert!(client.lease().is_some());
+    endpoint.handle_reply(NOW, first.id, &[1, WALL.as_micros() as i64]);
+    assert_eq!(endpoint.outcome(lock), None);
+    endpoint.handle_reply(NOW, second.id, &[1, WALL.as_micros() as i64]);
+    assert!(matches!(endpoint.outcome(lock), Some(Ok(_))));
 }
 
 /// R11
 #[test]
 fn a_loss_that_was_seen_stays_a_loss() {
-    let mut client = acquiring("a:1", config(1));
-    let (id, _) = connect(&mut client);
-    client.handle_bytes(NOW, id, GRANT);
-    let end = client.lease().expect("a lease").valid_until;
+    let (mut endpoint, lock) = acquiring("a:1", config(1));
+    let (id, _) = connect(&mut endpoint);
+    endpoint.handle_bytes(NOW, id, GRANT);
+    let end = endpoint.outcome(lock).expect("an outcome").expect("a lease").valid_until;
     let before = end.saturating_sub(Duration::from_millis(1));
-    client.extend(before);
-    let extension = client.poll_request().expect("an extension");
-    assert_eq!(client.remaining(end), Duration::ZERO);
-    client.handle_reply(before, extension.id, &[1]);
-    assert_eq!(client.remaining(before), Duration::ZERO);
+    endpoint.extend(before, lock);
+    let extension = endpoint.poll_request().expect("an extension");
+    assert_eq!(endpoint.remaining(end, lock), Duration::ZERO);
+    endpoint.handle_reply(before, extension.id, &[1]);
+    assert_eq!(endpoint.remaining(before, lock), Duration::ZERO);
 }
 
 #[test]
 fn a_node_that_stays_silent_costs_few_connections() {
     let wait = Retry::within(Duration::from_secs(3_600));
-    let (mut client, mut opened, mut closed) = (acquiring("a:1", config(1).with_retry(wait)), 0, 0);
-    while let Some(at) = client.poll_timeout() {
-        for action in from_fn(|| client.poll_action()) {
+    let (mut endpoint, lock) = acquiring("a:1", config(1).with_retry(wait));
+    let (mut opened, mut closed) = (0, 0);
+    while let Some(at) = endpoint.poll_timeout() {
+        for action in from_fn(|| endpoint.poll_action()) {
             opened += u32::from(matches!(action, Action::Connect(..)));
             closed += u32::from(matches!(action, Action::Close(_)));
         }
         assert!(opened - closed <= 3);
-        client.handle_timeout(at);
+        endpoint.handle_timeout(at);
+        if endpoint.outcome(lock).is_some() {
+            endpoint.release(at, lock);
+        }
     }
-    assert!(closed == opened && client.is_over());
+    assert!(closed == opened && endpoint.is_over());
 }
 
 #[test]
 fn a_login_goes_in_clear_text_only_with_a_scheme_that_says_so() {
-    let needs_tls = |url| connect(&mut acquiring(url, config(1))).0.needs_tls();
+    let needs_tls = |url| connect(&mut acquiring(url, config(1)).0).0.needs_tls();
     let hidden = ["rediss://a", "TLS://a:1", "redis+ssl://a:1", "wss://:x@a:1", "q://a:1?pass=x"];
     assert_eq!(hidden.map(needs_tls), [true; 5]);
     let plain = [":x@a:1", "redis://:x@a", "tcp://:x@a:1", "unix:///a?pass=x", "tunnel://a:1"];
@@ -218,58 +226,62 @@ fn a_login_goes_in_clear_text_only_with_a_scheme_that_says_so() {
 }
 
 #[test]
-fn a_late_answer_does_not_count_for_another_client() {
-    let mut first = acquiring("a:1", config(1));
-    let mut second = first.for_resource("other").expect("a client");
-    second.acquire(NOW, [0xcd; 16], WALL).expect("it is idle");
-    connect(&mut second);
+fn a_late_answer_does_not_count_for_another_endpoint() {
+    let (mut first, _) = acquiring("a:1", config(1));
+    let mut second = Endpoint::new(&["a:1"]).expect("a node");
+    let lock = second.acquire(NOW, "other", config(1), [0xcd; 16], WALL).expect("a name");
+    let (own, _) = connect(&mut second);
+
     second.handle_bytes(NOW, connect(&mut first).0, GRANT);
-    second.release(NOW);
-    assert_eq!(second.outcome().unwrap().unwrap_err().cause(), Some(Cause::Cancelled));
+    assert_eq!(second.outcome(lock), None);
+    second.handle_bytes(NOW, own, GRANT);
+    assert!(matches!(second.outcome(lock), Some(Ok(_))));
 }
 
 #[test]
-fn a_client_locks_again_once_a_majority_has_confirmed_its_release() {
-    let mut client = Client::new(&NODES, "report", config(3)).expect("a client");
+fn a_release_ends_once_a_majority_has_confirmed_it_and_the_name_can_be_locked_again() {
+    let mut endpoint = Endpoint::new(&NODES).expect("nodes");
     for round in 0..2 {
-        client.acquire(NOW, [round; 16], WALL).expect("it is free");
-        while let Some(request) = client.poll_request() {
+        let lock = endpoint.acquire(NOW, "report", config(3), [round; 16], WALL).expect("a name");
+        let mut was_granted = false;
+        while let Some(request) = endpoint.poll_request() {
             match request.node {
-                0 => client.handle_error(NOW, request.id, "refused"),
-                _ => client.handle_reply(NOW, request.id, &yes(&request.args)),
+                0 => endpoint.handle_error(NOW, request.id, "refused"),
+                _ => endpoint.handle_reply(NOW, request.id, &yes(&request.args)),
             }
-            if client.lease().is_some() {
-                client.release(NOW);
-                client.acquire(NOW, [9; 16], WALL).expect_err("no node has confirmed it");
+            if let Some(Ok(_)) = endpoint.outcome(lock) {
+                was_granted = true;
+                endpoint.release(NOW, lock);
+                assert!(endpoint.is_releasing(lock));
             }
         }
-        assert!(matches!(client.outcome(), Some(Ok(_))) && !client.is_over());
+        assert!(was_granted && !endpoint.is_releasing(lock) && !endpoint.is_over());
     }
 }
 
 #[test]
 fn a_release_takes_the_connection_that_has_answered() {
-    let mut client = acquiring("a:1", config(1));
-    let (first, _) = connect(&mut client);
-    sent(&mut client);
-    client.handle_timeout(after(600));
-    assert_ne!(connect(&mut client).0, first);
-    sent(&mut client);
-    client.handle_bytes(after(600), first, GRANT);
-    assert!(matches!(client.poll_action(), Some(Action::Send(id, _)) if id == first));
+    let (mut endpoint, _) = acquiring("a:1", config(1));
+    let (first, _) = connect(&mut endpoint);
+    sent(&mut endpoint);
+    endpoint.handle_timeout(after(600));
+    assert_ne!(connect(&mut endpoint).0, first);
+    sent(&mut endpoint);
+    endpoint.handle_bytes(after(600), first, GRANT);
+    assert!(matches!(endpoint.poll_action(), Some(Action::Send(id, _)) if id == first));
 }
 
 #[test]
 fn a_release_that_could_overtake_its_acquire_also_follows_it() {
-    let mut client = acquiring("a:1", config(1));
-    let (first, _) = connect(&mut client);
-    sent(&mut client);
+    let (mut endpoint, _) = acquiring("a:1", config(1));
+    let (first, _) = connect(&mut endpoint);
+    sent(&mut endpoint);
 
-    client.handle_timeout(after(600));
-    let (second, _) = connect(&mut client);
-    let Some(Action::Send(id, release)) = client.poll_action() else { panic!("no release") };
+    endpoint.handle_timeout(after(600));
+    let (second, _) = connect(&mut endpoint);
+    let Some(Action::Send(id, release)) = endpoint.poll_action() else { panic!("no release") };
     assert_eq!(id, second);
-    assert_eq!(client.poll_action(), Some(Action::Send(first, release)));
+    assert_eq!(endpoint.poll_action(), Some(Action::Send(first, release)));
 }
 
 const NODES: [&str; 3] = ["a:1", "b:1", "c:1"];
@@ -419,8 +431,7 @@ fn begin_job(endpoint: &mut Endpoint, millis: u64) -> LockId {
     endpoint.acquire(after(millis), &format!("{millis}"), config(1), random, WALL).expect("a name")
 }
 
-/// Imitates the event loop of version 0.1.3, which calls `handle_timeout` only when nothing
-/// arrives.
+/// Imitates an event loop that calls `handle_timeout` only when nothing arrives.
 #[test]
 fn a_busy_loop_that_never_reaches_its_timeout_renews_and_reports_losses() {
     for has_streams in [true, false] {
@@ -630,10 +641,10 @@ proptest! {
         size in 1..20_usize,
     ) {
         let result = |size| {
-            let mut client = acquiring(url, config(1));
-            let (id, _) = connect(&mut client);
-            parts.concat().chunks(size).for_each(|piece| client.handle_bytes(NOW, id, piece));
-            (client.outcome(), from_fn(|| client.poll_action()).collect::<Vec<_>>())
+            let (mut endpoint, lock) = acquiring(url, config(1));
+            let (id, _) = connect(&mut endpoint);
+            parts.concat().chunks(size).for_each(|piece| endpoint.handle_bytes(NOW, id, piece));
+            (endpoint.outcome(lock), from_fn(|| endpoint.poll_action()).collect::<Vec<_>>())
         };
         prop_assert_eq!(result(size), result(usize::MAX));
     }

@@ -136,7 +136,27 @@ impl Endpoint {
     pub fn new(nodes: &[impl AsRef<str>]) -> Result<Self, Error> {
         let quorum = Quorum::of(nodes.len()).map_err(Error::invalid)?;
         let nodes = Node::parse_all(nodes.iter().map(AsRef::as_ref)).map_err(Error::invalid)?;
-        Ok(Self::on(nodes, quorum))
+        let names: Vec<_> = nodes.iter().map(Node::name).collect();
+        Ok(Self {
+            nodes,
+            quorum,
+            key_prefix: String::new(),
+            restart_guard: None,
+            list: NodeList::new(quorum, names.iter().map(String::as_bytes)),
+            clock: NodeClock::new(quorum),
+            now: Instant::ZERO,
+            wall: (Instant::ZERO, Duration::ZERO),
+            last_id: 0,
+            locks: BTreeMap::new(),
+            admission: Admission::new(),
+            found_gone: VecDeque::new(),
+            ended: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            events: VecDeque::new(),
+            max_events: 0,
+            requests: Requests::new(quorum),
+            streams: Streams::new(),
+        })
     }
 
     /// Puts `prefix` before each resource, to keep locks apart from other keys. Clients with
@@ -246,7 +266,32 @@ impl Endpoint {
     /// Only this call deletes the keys of a lock that was granted, even of a lost one. So no thread
     /// of the driver can free a lock before the application has learned of its loss.
     pub fn release(&mut self, now: Instant, lock: LockId) {
-        self.release_for_outcome(now, lock);
+        let Some(entry) = self.owned(lock) else { return };
+        if entry.outcome.is_none() {
+            self.admission.window.on_abandoned();
+        }
+        self.cancel_call(lock);
+        let cold = self.cold_nodes(now);
+        let begun = self.input(now, lock, |session, now| {
+            session.release(now).inspect(|()| note_cold(session, cold))
+        });
+        let Some(begun) = begun else { return };
+
+        // Mark the lock as ended now, unless it was still held. A held lock ends later, with
+        // `Event::Released`.
+        if begun.is_err() || !matches!(self.outcome(lock), Some(Ok(_))) {
+            self.ended.insert(lock);
+        }
+
+        // Wake the next local waiter here if the lock was lost. `Event::Released` normally does
+        // that, but a lost lock gets no such event.
+        if let Some(entry) = self.locks.get(&lock)
+            && entry.session.loss().is_some()
+        {
+            self.admission.wake_first(&entry.key);
+        }
+        self.disown(lock);
+        self.admit();
     }
 
     /// Returns `true` if a release is still waiting for a majority to confirm it or to time out.
@@ -371,7 +416,7 @@ impl Endpoint {
         }
 
         self.streams.handle_timeout();
-        self.close_unused(self.now);
+        self.close_unused();
     }
 
     /// Returns `true` if all locks have ended, and each node has replied to their releases or has
@@ -392,80 +437,11 @@ impl Endpoint {
         self.locks.is_empty() && self.streams.is_empty()
     }
 
-    fn on(nodes: Vec<Node>, quorum: Quorum) -> Self {
-        let names: Vec<_> = nodes.iter().map(Node::name).collect();
-        Self {
-            nodes,
-            quorum,
-            key_prefix: String::new(),
-            restart_guard: None,
-            list: NodeList::new(quorum, names.iter().map(String::as_bytes)),
-            clock: NodeClock::new(quorum),
-            now: Instant::ZERO,
-            wall: (Instant::ZERO, Duration::ZERO),
-            last_id: 0,
-            locks: BTreeMap::new(),
-            admission: Admission::new(),
-            found_gone: VecDeque::new(),
-            ended: BTreeSet::new(),
-            timers: BTreeSet::new(),
-            events: VecDeque::new(),
-            max_events: 0,
-            requests: Requests::new(quorum),
-            streams: Streams::new(),
-        }
-    }
-
-    /// Creates an endpoint without locks that inherits this endpoint's cached state about the
-    /// nodes.
-    pub(super) fn sibling(&self) -> Self {
-        let Self { restart_guard, list, clock, .. } = *self;
-        Self { restart_guard, list, clock, ..Self::on(self.nodes.clone(), self.quorum) }
-    }
-
-    /// Releases a lock, and returns the outcome of its acquire. If the acquire was still undecided,
-    /// this call cancels it, so the outcome was not available before.
-    pub(super) fn release_for_outcome(
-        &mut self,
-        now: Instant,
-        lock: LockId,
-    ) -> Option<Result<Lease, Error>> {
-        if self.owned(lock)?.outcome.is_none() {
-            self.admission.window.on_abandoned();
-        }
-        self.cancel_call(lock);
-        let cold = self.cold_nodes(now);
-        let begun = self.input(now, lock, |session, now| {
-            session.release(now).inspect(|()| note_cold(session, cold))
-        })?;
-        let outcome = self.outcome(lock);
-        // Mark the lock as ended now, unless it was still held. A held lock ends later, with
-        // `Event::Released`.
-        if begun.is_err() || !matches!(outcome, Some(Ok(_))) {
-            self.ended.insert(lock);
-        }
-
-        // Wake the next local waiter here if the lock was lost. `Event::Released` normally does
-        // that, but a lost lock gets no such event.
-        if let Some(entry) = self.locks.get(&lock)
-            && entry.session.loss().is_some()
-        {
-            self.admission.wake_first(&entry.key);
-        }
-        self.disown(lock);
-        self.admit();
-        outcome
-    }
-
-    pub(super) fn lease(&self, lock: LockId) -> Option<Lease> {
+    fn lease(&self, lock: LockId) -> Option<Lease> {
         self.locks.get(&lock)?.session.lease()
     }
 
-    pub(super) fn is_lock_quiet(&self, lock: LockId) -> bool {
-        self.locks.get(&lock).is_none_or(|entry| entry.session.is_quiet())
-    }
-
-    pub(super) fn check(&self, key: &str, config: &Config) -> Result<(), Error> {
+    fn check(&self, key: &str, config: &Config) -> Result<(), Error> {
         if config.quorum() != self.quorum {
             return Err(Error::invalid("the quorum must be made for the number of nodes"));
         }
@@ -715,7 +691,7 @@ fn note_cold(session: &mut Session<Failure>, nodes: NodeSet) {
     }
 }
 
-pub(super) const fn is_of_extension(event: &Event) -> bool {
+const fn is_of_extension(event: &Event) -> bool {
     matches!(event, Event::Extended(_) | Event::AtRisk { .. })
 }
 

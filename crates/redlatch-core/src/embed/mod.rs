@@ -10,8 +10,6 @@
 //! After each call that takes `now`, poll until there is no more output, and set a timer for
 //! [`Endpoint::poll_timeout`]. The [first page](crate#embed-it) shows the loop and your duties.
 
-#[expect(deprecated, reason = "it implements the deprecated type")]
-mod client;
 mod endpoint;
 mod error;
 mod ids;
@@ -24,8 +22,6 @@ mod requests;
 pub mod resp;
 mod streams;
 
-#[expect(deprecated, reason = "released programs use it")]
-pub use self::client::Client;
 pub use self::endpoint::Endpoint;
 pub use self::error::Error;
 pub use self::ids::{ConnectionId, LockId, RequestId};

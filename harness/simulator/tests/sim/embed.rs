@@ -1,10 +1,9 @@
-//! Tests the client for embedders, on byte streams to simulated nodes.
-#![expect(deprecated, reason = "`Client` is an `Endpoint` with one lock, as the simulator has it")]
+//! Tests `Endpoint`, on byte streams to simulated nodes.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
-use redlatch_core::embed::{self, Action, ConnectionId};
+use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
 use redlatch_core::names::{JOIN, TURN};
 use redlatch_core::{Config, Event, Instant, Lease, Op, Reply, Standing, Token, Waiting};
 use redlatch_node::{
@@ -52,14 +51,21 @@ impl System for Embedded {
     type Node = Server;
 
     fn client(&self, config: &Config) -> Driver {
+        let nodes: Vec<_> =
+            (0..config.quorum().nodes().len()).map(|it| format!("n{it}:1")).collect();
+        let endpoint = Endpoint::new(&nodes).expect("addresses");
         Driver {
+            // The simulator's deadlines for becoming idle do not allow for the default second.
+            endpoint: endpoint.with_max_idle(config.node_timeout()),
             config: *config,
             shifts: self.shifts,
             previous: None,
             now: Instant::ZERO,
-            locks: Vec::new(),
+            nonces: Vec::new(),
+            lock: None,
+            lease: None,
+            streams: Vec::new(),
             opened: 0,
-            is_busy: false,
             got_reply: false,
         }
     }
@@ -175,27 +181,22 @@ impl Node for Server {
     }
 }
 
-/// A simulated process. It creates a new `Client` for each acquire. An earlier client keeps running
-/// alongside the new one until its `is_over` returns `true`.
+/// A simulated process. Its endpoint may still clean up after earlier locks during an acquire.
 #[derive(Debug)]
 struct Driver {
+    endpoint: Endpoint,
     config: Config,
     shifts: bool,
     previous: Option<Vec<u8>>,
     now: Instant,
-    locks: Vec<Lock>,
-    opened: u32,
-    is_busy: bool,
-    got_reply: bool,
-}
-
-#[derive(Debug)]
-struct Lock {
-    client: embed::Client,
-    /// The nonce by which the simulator identifies the lock. The nonce on the wire differs, because
-    /// the client overwrites a part of it.
-    nonce: Nonce,
+    /// The nonces by which the simulator identifies the acquires.
+    nonces: Vec<Nonce>,
+    /// The lock that is being acquired, held or released.
+    lock: Option<LockId>,
+    lease: Option<Lease>,
     streams: Vec<Stream>,
+    opened: u32,
+    got_reply: bool,
 }
 
 #[derive(Debug)]
@@ -206,16 +207,18 @@ struct Stream {
     answered: u32,
 }
 
-impl Lock {
+impl Driver {
+    /// Gives `token` the simulator's nonce, whose first half the endpoint may overwrite.
     fn restore(&self, token: &mut Token) {
-        *token = Token::new(self.nonce, token.attempt());
+        let nonce = self.nonces.iter().rfind(|it| it[8..] == token.nonce()[8..]);
+        *token = Token::new(*nonce.expect("a nonce of ours"), token.attempt());
     }
 
-    fn act(&mut self, action: Action, opened: &mut u32, out: &mut Outbox<Sent>) {
+    fn act(&mut self, action: Action, out: &mut Outbox<Sent>) {
         match action {
             Action::Connect(id, _) => {
-                *opened += 1;
-                self.streams.push(Stream { id, number: *opened, sent: 0, answered: 0 });
+                self.opened += 1;
+                self.streams.push(Stream { id, number: self.opened, sent: 0, answered: 0 });
             }
             Action::Send(id, bytes) => {
                 let args = resp::arguments(&bytes).expect("a command");
@@ -233,18 +236,13 @@ impl Lock {
             Action::Close(id) => self.streams.retain(|it| it.id != id),
         }
     }
-}
 
-impl Driver {
-    /// Delivers `reply` to the client that sent the command. Returns `None` if no client gets the
-    /// reply.
+    /// Delivers `reply` on the connection of its command. Returns `None` if the reply is lost.
     fn answer(&mut self, sent: &Sent, reply: &Reply) -> Option<()> {
-        let is_sender = |it: &&mut Lock| it.nonce == sent.token().nonce() && !it.client.is_over();
-        let lock = self.locks.iter_mut().find(is_sender)?;
         let awaits = |it: &&mut Stream| it.number == sent.connection && it.answered <= sent.number;
-        let stream = lock.streams.iter_mut().find(awaits)?;
+        let stream = self.streams.iter_mut().find(awaits)?;
         if *reply == Reply::Unknown || stream.answered < sent.number {
-            lock.client.handle_closed(self.now, stream.id, "reset");
+            self.endpoint.handle_closed(self.now, stream.id, "reset");
             return None;
         }
         stream.answered += 1;
@@ -252,8 +250,34 @@ impl Driver {
         if self.shifts && sent.asked() == Asked::Acquire {
             bytes = self.previous.replace(bytes.clone()).unwrap_or(bytes);
         }
-        bytes.chunks(7).for_each(|piece| lock.client.handle_bytes(self.now, stream.id, piece));
+        bytes.chunks(7).for_each(|piece| self.endpoint.handle_bytes(self.now, stream.id, piece));
         Some(())
+    }
+
+    /// Passes the endpoint's events on, and releases a lock that has failed or is lost.
+    fn report(&mut self, out: &mut Outbox<Sent>) {
+        while let Some((lock, mut event)) = self.endpoint.poll_event() {
+            if let Event::Granted(lease)
+            | Event::Extended(lease)
+            | Event::AtRisk { lease, .. }
+            | Event::Lost { lease, .. } = &mut event
+            {
+                self.restore(&mut lease.token);
+            }
+            if let Event::Failed { .. } | Event::Lost { .. } | Event::Released(_) = event {
+                self.endpoint.release(self.now, lock);
+                self.lock = None;
+            }
+            out.tell(event);
+        }
+    }
+
+    fn read_lease(&mut self) -> Option<Lease> {
+        let lock = self.lock?;
+        let remaining = self.endpoint.remaining(self.now, lock);
+        let mut lease = self.endpoint.outcome(lock)?.ok().filter(|_| !remaining.is_zero())?;
+        self.restore(&mut lease.token);
+        Some(Lease { valid_until: self.now.saturating_add(remaining), ..lease })
     }
 }
 
@@ -263,65 +287,45 @@ impl Client for Driver {
     fn input(&mut self, now: Instant, input: Input<Sent>, out: &mut Outbox<Sent>) {
         self.now = self.now.max(now);
         let now = self.now;
-        match (input, self.locks.last_mut()) {
-            (Input::Acquire { nonce, proposal, .. }, last) => {
-                let nodes: Vec<_> =
-                    (0..self.config.quorum().nodes().len()).map(|it| format!("n{it}:1")).collect();
-                let new = || embed::Client::new(&nodes, "r", self.config);
-                let mut client =
-                    last.map_or_else(new, |it| it.client.for_resource("r")).expect("a client");
-                self.locks.retain(|lock| !lock.client.is_over());
+        match (input, self.lock) {
+            (Input::Acquire { nonce, proposal, .. }, _) => {
                 let wall = Duration::from_micros(proposal.map_or(0, |it| it.fence().get()));
-                client.acquire(now, nonce, wall).expect("it is new");
-                self.locks.push(Lock { client, nonce, streams: Vec::new() });
-                self.is_busy = true;
+                let lock = self.endpoint.acquire(now, "r", self.config, nonce, wall);
+                self.lock = Some(lock.expect("a valid call"));
+                self.nonces.push(nonce);
             }
-            (Input::Extend, Some(lock)) => lock.client.extend(now),
-            (Input::Release, Some(lock)) => lock.client.release(now),
+            (Input::Extend, Some(lock)) => self.endpoint.extend(now, lock),
+            (Input::Release, Some(lock)) => self.endpoint.release(now, lock),
             (Input::Reply { request, reply, .. }, _) => {
                 self.got_reply = self.answer(&request, &reply).is_some()
             }
             _ => {}
         }
-        for lock in &mut self.locks {
-            lock.client.handle_timeout(now);
-            while let Some(action) = lock.client.poll_action() {
-                lock.act(action, &mut self.opened, out);
-            }
-            while let Some(mut event) = lock.client.poll_event() {
-                if let Event::Granted(lease)
-                | Event::Extended(lease)
-                | Event::AtRisk { lease, .. }
-                | Event::Lost { lease, .. } = &mut event
-                {
-                    lock.restore(&mut lease.token);
-                }
-                self.is_busy = !matches!(
-                    event,
-                    Event::Failed { .. } | Event::Lost { .. } | Event::Released(_)
-                );
-                out.tell(event);
-            }
+
+        self.endpoint.handle_timeout(now);
+        self.lease = self.read_lease();
+        self.report(out);
+        while let Some(action) = self.endpoint.poll_action() {
+            self.act(action, out);
+            // An action can replace a connection, and so fail the commands that were in flight.
+            self.report(out);
         }
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        self.locks.iter().filter_map(|lock| lock.client.poll_timeout()).min()
+        self.endpoint.poll_timeout()
     }
 
     fn lease(&self) -> Option<Lease> {
-        let lock = self.locks.last()?;
-        let mut lease = lock.client.lease()?;
-        lock.restore(&mut lease.token);
-        Some(lease)
+        self.lock.and(self.lease)
     }
 
     fn is_idle(&self) -> bool {
-        !self.is_busy
+        self.lock.is_none()
     }
 
     fn is_quiet(&self) -> bool {
-        self.locks.iter().all(|lock| lock.client.is_over())
+        self.endpoint.is_over()
     }
 
     fn got_reply(&self) -> bool {
