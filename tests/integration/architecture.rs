@@ -322,7 +322,7 @@ const LIVE: &str = "text secrets host process workspace pace node proxy network 
 /// The modules of the native driver, lowest layer first.
 const NATIVE: &str = "sync stream transport environment clock clock_faults diagnostic trace metrics \
     recorder node notify holder ending engine lease health inspect setup guard client shutdown recipes \
-    builder blocking fake deprecated doctest";
+    builder blocking fake doctest";
 
 /// Finds the first statement in `file` that uses a module of a higher layer. `root` is the Rust
 /// path of the folder that has the layers, and `file` is relative to that folder.

@@ -4,7 +4,6 @@
 
 use redlatch::{ClockReading, HealthReport, NodeHealth, Problem, Severity};
 use serde::{Serialize, Serializer};
-use serde_json::json;
 
 use crate::args::DoctorArgs;
 use crate::config::Settings;
@@ -30,9 +29,6 @@ struct Document<'a> {
     key_prefix: &'a str,
     nodes: Vec<NodeDocument<'a>>,
     diagnostics: &'a [Diagnostic<'a>],
-    /// The same problems as `diagnostics`, under their legacy field names (as of commit c9ff9eb).
-    /// Kept for existing scripts.
-    findings: Vec<serde_json::Value>,
 }
 
 #[derive(Serialize)]
@@ -152,15 +148,7 @@ fn document<'a>(
         key_prefix: settings.key_prefix.as_deref().unwrap_or_default(),
         nodes: nodes.collect(),
         diagnostics,
-        findings: diagnostics.iter().map(legacy_finding).collect(),
     }
-}
-
-/// Converts a diagnostic to an entry of `findings`, which uses the legacy field names.
-fn legacy_finding(diagnostic: &Diagnostic<'_>) -> serde_json::Value {
-    let Diagnostic { node, kind, severity, message, hint } = diagnostic;
-    let weight = if *severity == Severity::Warning { "mend" } else { severity_name(*severity) };
-    json!({ "node": node, "kind": kind, "weight": weight, "finding": message, "remedy": hint })
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

@@ -302,11 +302,7 @@ impl Ttl {
     const REPAIR: u64 = 1 << 48;
 
     /// The longest time to live, 100 years. It is bounded because instants are 64-bit nanoseconds.
-    pub const LIMIT: Self = Self(36_525 * Self::MAX.0);
-    /// A ttl of 24 h. Despite its name, this is not the [limit](Self::LIMIT). It was the limit in
-    /// earlier versions, and keeps its value because existing programs use it as a ttl and as a
-    /// restart guard.
-    pub const MAX: Self = Self(24 * 60 * 60 * 1000);
+    pub const LIMIT: Self = Self(36_525 * 24 * 60 * 60 * 1000);
 
     /// Creates a time to live of `duration`.
     ///
@@ -341,13 +337,6 @@ impl Ttl {
 
     pub(crate) const fn is_of_repair(self) -> bool {
         self.0 & Self::REPAIR != 0
-    }
-
-    /// Returns the ttl in milliseconds, saturating at `u32::MAX`, which is 49 days. For commands to
-    /// nodes, use [`millis`](Self::millis), which does not saturate.
-    #[must_use]
-    pub const fn as_millis(self) -> u32 {
-        if self.millis() > u32::MAX as u64 { u32::MAX } else { self.millis() as u32 }
     }
 
     /// Returns the ttl as a duration.

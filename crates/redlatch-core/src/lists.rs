@@ -49,13 +49,6 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Returns `false`.
-    #[deprecated = "no lock waits for a comparison"]
-    #[must_use]
-    pub fn must_wait(&self, _now: Instant) -> bool {
-        false
-    }
-
     /// Records that a lock is being acquired or extended. If a comparison is due, returns how long
     /// the list should stay registered.
     pub fn poll(&mut self, now: Instant, ttl: Duration) -> Option<Duration> {

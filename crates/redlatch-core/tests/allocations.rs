@@ -37,7 +37,7 @@ unsafe impl GlobalAlloc for Counting {
 static ALLOCATOR: Counting = Counting;
 
 const NODES: [usize; 4] = [1, 3, 5, 16];
-const ACQUIRE: Op = Op::Acquire { token: Token::new([7; 16], 1), ttl: Ttl::MAX, proposal: None };
+const ACQUIRE: Op = Op::Acquire { token: Token::new([7; 16], 1), ttl: Ttl::LIMIT, proposal: None };
 const COMPARES: [Compare; 3] = [Compare::Script, Compare::Delex, Compare::Delifeq];
 
 /// Returns how often `what` allocates.
@@ -161,7 +161,7 @@ impl<'a> Rig<'a> {
 fn no_dialect_allocates() {
     let proposal = Proposal::from_unix_micros(1_700_000_000_000_000).ok();
     let guarded = Dialect::Scripts {
-        restart_guard: Some(Ttl::MAX),
+        restart_guard: Some(Ttl::LIMIT),
         fence_retention: Dialect::FENCE_RETENTION,
     };
     let [one, two]: [&[&[u8]]; 2] = [&[b"report"], &[b"{order:7}:stock", b"{order:7}:invoice"]];

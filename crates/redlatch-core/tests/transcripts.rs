@@ -321,9 +321,9 @@ const fn kind_of(op: &Op) -> &'static str {
 fn described(command: &Command) -> String {
     let details = match command.op {
         Op::Acquire { ttl, proposal: Some(proposal), .. } => {
-            format!(" ttl={} propose={}", ttl.as_millis(), proposal.fence())
+            format!(" ttl={} propose={}", ttl.millis(), proposal.fence())
         }
-        Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } => format!(" ttl={}", ttl.as_millis()),
+        Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } => format!(" ttl={}", ttl.millis()),
         Op::Seal { fence, .. } => fence_of(Some(fence)),
         Op::Release { .. } => String::new(),
     };

@@ -131,20 +131,6 @@ pub enum Error {
         /// The resources that were to be locked.
         resources: Resources,
     },
-    /// Another client's node list is so different that both clients could hold the lock.
-    #[deprecated = "never returned: a lock that such a client holds is `Contended`"]
-    #[non_exhaustive]
-    OtherNodes {
-        /// The name of that client, if it has published a name.
-        client: Option<String>,
-        /// The number of that client's nodes.
-        nodes: usize,
-        /// The names of the nodes that both clients have.
-        common: Vec<Arc<str>>,
-        /// How much longer the nodes remember the other client's node list, if that client acquires
-        /// no more locks.
-        remaining: Duration,
-    },
     /// The client was closed by `Redlatch::shutdown`.
     Closed,
     /// An argument or an option is invalid. Nothing was sent to the nodes.
@@ -219,7 +205,6 @@ impl fmt::Display for Found {
     }
 }
 
-#[expect(deprecated, reason = "each variant is matched")]
 impl Error {
     /// Returns the replies of the nodes, if anything was sent to them.
     #[must_use]
@@ -236,7 +221,6 @@ impl Error {
             Self::Lost { .. }
             | Self::NotALock { .. }
             | Self::Overloaded { .. }
-            | Self::OtherNodes { .. }
             | Self::Closed
             | Self::Invalid(_)
             | Self::System(_) => None,
@@ -353,7 +337,7 @@ impl Error {
             | Self::Blocked { resources, .. }
             | Self::Overloaded { resources }
             | Self::NotALock { resources, .. } => *resources = name.into(),
-            Self::OtherNodes { .. } | Self::Closed | Self::Invalid(_) | Self::System(_) => {}
+            Self::Closed | Self::Invalid(_) | Self::System(_) => {}
         }
         self
     }
@@ -380,7 +364,6 @@ impl Error {
     }
 }
 
-#[expect(deprecated, reason = "each variant is matched")]
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reasons = self.votes().map(Votes::reasons).unwrap_or_default();
@@ -452,7 +435,6 @@ impl fmt::Display for Error {
                 )
             }
             Self::Overloaded { resources } => write!(f, "cannot lock {resources}: {OVERLOADED}"),
-            Self::OtherNodes { .. } => f.write_str("another client has another list of nodes"),
             Self::Closed => f.write_str("the client was closed"),
             Self::Invalid(input) => input.fmt(f),
             Self::System(error) => f.write_str(error),
@@ -468,7 +450,6 @@ impl fmt::Display for Error {
     }
 }
 
-#[expect(deprecated, reason = "each variant is matched")]
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let variant = match self {
@@ -483,7 +464,6 @@ impl fmt::Debug for Error {
             Self::NotALock { .. } => "NotALock",
             Self::Blocked { .. } => "Blocked",
             Self::Overloaded { .. } => "Overloaded",
-            Self::OtherNodes { .. } => "OtherNodes",
             Self::Closed => "Closed",
             Self::Invalid(_) => "Invalid",
             Self::System(_) => "System",

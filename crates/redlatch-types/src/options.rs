@@ -453,23 +453,6 @@ impl Options {
     }
 }
 
-/// Deprecated aliases for legacy names (as of commit c9ff9eb).
-#[doc(hidden)]
-impl Options {
-    #[deprecated(note = "use `MAX_HOLD`")]
-    pub const HOLD_MAX: Duration = Self::MAX_HOLD;
-
-    #[deprecated(note = "use `max_attempts`")]
-    pub const fn attempts_max(self, max: NonZeroU32) -> Self {
-        self.max_attempts(max)
-    }
-
-    #[deprecated(note = "use `min_validity`")]
-    pub const fn validity_min(self, min: Duration) -> Self {
-        self.min_validity(min)
-    }
-}
-
 impl From<Duration> for Options {
     fn from(ttl: Duration) -> Self {
         Self::new(ttl)

@@ -126,7 +126,6 @@ mod client;
 mod clock;
 #[cfg(feature = "clock-faults")]
 pub mod clock_faults;
-mod deprecated;
 mod diagnostic;
 mod ending;
 mod engine;
@@ -153,8 +152,6 @@ pub mod transport;
 
 pub use builder::Builder;
 pub use client::Redlatch;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use diagnostic::{Diagnostic, Problem, Property, Severity};
 pub use guard::{Guard, LeaseView};
 pub use health::{ClockReading, HealthReport, NodeHealth};

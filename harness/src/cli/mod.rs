@@ -93,7 +93,7 @@ enum Command {
     #[command(hide = true)]
     Model(model::Args),
     /// Plants bugs one at a time, each of which has to be found
-    #[command(hide = true, alias = "mutants")]
+    #[command(hide = true)]
     Bugs(bugs::Args),
     /// Runs hundreds of Redlatch clients with random faults; short for `live stress`
     #[command(hide = true)]

@@ -32,7 +32,7 @@ pub(crate) struct Args {
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
     /// Abandons a model that has more states than this
-    #[arg(long, alias = "states-max", default_value_t = Budget::default().max_states)]
+    #[arg(long, default_value_t = Budget::default().max_states)]
     max_states: usize,
     #[command(flatten)]
     output: OutputPaths,

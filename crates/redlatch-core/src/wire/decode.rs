@@ -38,9 +38,12 @@ use core::time::Duration;
 
 use super::{Dialect, fingerprint};
 use crate::command::{Hints, Op, Reply};
-use crate::lease::{Fence, Ttl};
+use crate::lease::Fence;
 use crate::names::{ACCEPTED, JOIN, QUARANTINED, REJECTED, TURN};
 use crate::queue::Standing;
+
+/// The time that is reported for a quarantine whose key has no expiry, as after a `PERSIST`.
+const ENDLESS_QUARANTINE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// One Redis value, as a node returned it. Attributes, maps and pushes never occur in a reply to
 /// these commands. `Debug` hides strings: a token may be among them.
@@ -207,7 +210,7 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
             Some(Reply::Rejected { remaining: millis(left), fence: number(fence) })
         }
         (Op::Acquire { .. }, &[QUARANTINED, left]) => {
-            Some(Reply::Quarantined { remaining: millis(left).unwrap_or(Ttl::MAX.as_duration()) })
+            Some(Reply::Quarantined { remaining: millis(left).unwrap_or(ENDLESS_QUARANTINE) })
         }
         (Op::Extend { .. } | Op::Release { .. }, [ACCEPTED])
         | (Op::Release { .. }, [ACCEPTED, _, _]) => Some(Reply::Accepted { fence: None }),

@@ -317,7 +317,7 @@ impl Oracle {
         let limit = now.saturating_add(self.setup.node_timeout);
         ensure!(deadline <= limit, "{command:?} may take longer than a node may (R9)");
         if let Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } = command.op {
-            ensure!(u64::from(ttl.as_millis()) == self.setup.ttl_ms, "{command:?}: another ttl");
+            ensure!(ttl.millis() == self.setup.ttl_ms, "{command:?}: another ttl");
         }
         let (majority, is_renewed) = (self.setup.majority(), self.setup.max_hold.is_some());
         match command.op {

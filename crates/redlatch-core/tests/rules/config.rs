@@ -73,7 +73,6 @@ fn a_ttl_is_whole_milliseconds_up_to_100_years() {
         let error = Ttl::new(illegal).unwrap_err().to_string();
         assert!(error.contains("it must be 1 ms to 100 years, in whole milliseconds"), "{error}");
     }
-    assert_eq!(Ttl::MAX.as_duration(), Duration::from_secs(24 * 60 * 60));
     assert!(Ttl::from_millis(u64::MAX).is_err());
 }
 

@@ -4,7 +4,7 @@ use redlatch_core::wire::{ACQUIRE, Compare, Dialect, Form, Keys, SHARED, Wire, W
 use redlatch_core::{Config, Instant, Lock, Op, Quorum, Token, Ttl};
 
 fn first_op(change: fn(Config) -> Config) -> Op {
-    let (quorum, ttl) = (Quorum::of(1).expect("a node"), Ttl::MAX);
+    let (quorum, ttl) = (Quorum::of(1).expect("a node"), Ttl::LIMIT);
     let mut lock = Lock::new(change(Config::new(quorum, ttl).expect("a legal ttl")));
     lock.acquire(Instant::ZERO, [7; 16], None).expect("an idle lock");
     lock.poll_command().expect("an acquire").op

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlatch_core::wire::{Answer, Compare, Dialect, KeyState, Keys, Value, Wire, node_time};
-use redlatch_core::{Fence, Op, Reply, Ttl};
+use redlatch_core::{Fence, Op, Reply};
 
 use crate::{COMPARES, GUARDED, OPS, acquire, acquire_fenced, extend, release, seal};
 use Value::{Array, Bytes, Error, Int, Nil};
@@ -53,7 +53,7 @@ fn scripts_answer_arrays() {
         // A key that was set without an expiry.
         (acquire, &[Int(0), Int(-1), Int(0), NOW], REJECTED),
         (acquire, &[Int(2), Int(800)], quarantined(Duration::from_millis(800))),
-        (acquire_fenced, &[Int(2), Int(-1)], quarantined(Ttl::MAX.as_duration())),
+        (acquire_fenced, &[Int(2), Int(-1)], quarantined(Duration::from_secs(24 * 60 * 60))),
         (seal, &[Int(1), Int(77)], accepted(77)),
         (seal, &[Int(1), Int(78)], accepted(78)),
         (seal, &[Int(0)], REJECTED),

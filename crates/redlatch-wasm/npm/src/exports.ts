@@ -12,7 +12,6 @@ export {
     LostError,
     NoQuorumError,
     NodeError,
-    OtherNodesError,
     OverloadedError,
     QuarantinedError,
     RedlatchError,

@@ -549,7 +549,7 @@ impl PlantedLock {
         if round == first_round
             && let Op::Extend { ttl, .. } = &mut command.op
         {
-            let half_ttl_ms = u64::from(ttl.as_millis() / 2);
+            let half_ttl_ms = ttl.millis() / 2;
             *ttl = Ttl::from_millis(half_ttl_ms).unwrap_or(*ttl);
             self.first_extension.record(*command);
         }

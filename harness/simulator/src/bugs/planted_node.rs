@@ -49,11 +49,11 @@ impl PlantedNode {
 
             (NodeBug::ExtendDoesNotCompare, Op::Extend { ttl, .. }) if owner.is_some() => {
                 let key = cell.key.as_mut()?;
-                key.expires_at = key.expires_at.max(now + u64::from(ttl.as_millis()));
+                key.expires_at = key.expires_at.max(now + ttl.millis());
                 Some(Reply::Accepted { fence: None })
             }
             (NodeBug::ExtendShortens, Op::Extend { token, ttl }) if is_owner => {
-                cell.key = Some(Key { token, expires_at: now + u64::from(ttl.as_millis()) });
+                cell.key = Some(Key { token, expires_at: now + ttl.millis() });
                 Some(Reply::Accepted { fence: None })
             }
 
@@ -100,7 +100,7 @@ impl PlantedNode {
             }
 
             (NodeBug::ExtendCreates, Op::Extend { token, ttl }) if is_free => {
-                cell.key = Some(Key { token, expires_at: now + u64::from(ttl.as_millis()) });
+                cell.key = Some(Key { token, expires_at: now + ttl.millis() });
             }
             (NodeBug::FenceExpires, _) if is_free => cell.fence = 0,
             _ => {}

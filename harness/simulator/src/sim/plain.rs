@@ -92,7 +92,7 @@ impl Node for PlainNode {
             PlainRequest::SetIfFree { token, ttl }
             | PlainRequest::Set { token, ttl }
             | PlainRequest::ExpireIfMine { token, ttl } => {
-                Some(Key { token, expires_at: now + u64::from(ttl.as_millis()) })
+                Some(Key { token, expires_at: now + ttl.millis() })
             }
             PlainRequest::DeleteIfMine { .. } | PlainRequest::Delete { .. } => None,
         };

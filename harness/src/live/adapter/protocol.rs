@@ -281,9 +281,6 @@ pub(super) struct Fields {
     fence: Option<u64>,
     error: Option<String>,
     kind: Option<FailureKind>,
-    /// Accepted but ignored, because older adapters send this field with each failure.
-    #[serde(rename = "definite")]
-    _definite: Option<bool>,
 }
 
 /// The reason why a line is invalid. It does not quote the line.

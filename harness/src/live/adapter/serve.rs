@@ -308,17 +308,15 @@ fn grant_reply(handle: &str, valid: Duration, fence: Option<u64>) -> Value {
     reply
 }
 
-/// Returns the reply to `init`. `one_server` and `ttl_step_ms` are omitted if they have their
-/// default values, because an older harness rejects these fields.
+/// Returns the reply to `init`.
 fn hello<C: Client>() -> Value {
-    let mut hello = json!({ "name": C::NAME, "caps": C::caps(), "key": C::KEY });
-    if C::uses_one_server() {
-        hello["one_server"] = json!(true);
-    }
-    if C::ttl_step_ms() != 1 {
-        hello["ttl_step_ms"] = json!(C::ttl_step_ms());
-    }
-    hello
+    json!({
+        "name": C::NAME,
+        "caps": C::caps(),
+        "key": C::KEY,
+        "one_server": C::uses_one_server(),
+        "ttl_step_ms": C::ttl_step_ms(),
+    })
 }
 
 fn not_initialized() -> Failure {

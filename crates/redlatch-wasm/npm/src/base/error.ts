@@ -90,11 +90,6 @@ export class OverloadedError extends AcquireError {
     override readonly name = "OverloadedError";
 }
 
-/** @deprecated Never thrown: if a client with other nodes holds a lock, it is contended. */
-export class OtherNodesError extends AcquireError {
-    override readonly name = "OtherNodesError";
-}
-
 /** Too many nodes did not reply, or replied with an error. */
 export class NoQuorumError extends AcquireError {
     override readonly name = "NoQuorumError";
