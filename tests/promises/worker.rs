@@ -19,7 +19,7 @@ async fn take_turns(redlatch: Redlatch, name: String, hold: Duration) {
     let options = Options::new(Duration::from_secs(5));
     let options = if name.starts_with("reader") { options.shared() } else { options };
     loop {
-        match redlatch.acquire("turn", options).await {
+        match redlatch.acquire("turn", options.clone()).await {
             Ok(guard) => {
                 println!("in {name} {}", guard.fence().unwrap_or(0));
                 tokio::time::sleep(hold).await;
