@@ -19,8 +19,6 @@
 
 mod access;
 mod campaign;
-#[doc(hidden)]
-pub mod contention;
 mod driver;
 mod execution;
 mod failure;

@@ -1,7 +1,6 @@
 //! The simulator, the exhaustive model, and the bugs planted in both.
 
 mod bugs;
-mod contention;
 mod determinism;
 mod embed;
 mod model;

@@ -3,6 +3,7 @@
 //!
 //! Not modelled: extensions, the restart guard, connection setup, and a node's processing time.
 
+mod fairness;
 mod world;
 
 use redlatch_core::names::MAX_STEPS;
@@ -24,6 +25,7 @@ const fn writers(clients: u64, kind: Kind) -> Group {
         kind,
         clients,
         is_reader: false,
+        is_fenced: true,
         start_ms: 100,
         step_ms: 0,
         wait_ms: 10_000,

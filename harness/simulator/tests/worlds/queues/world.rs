@@ -19,7 +19,8 @@ pub(crate) struct Scenario<'a> {
     pub(crate) nodes: usize,
     /// The round-trip time. Each message takes half of it, ±30%.
     pub(crate) round_trip_us: u64,
-    /// Until this time, a client acquires again as soon as it is done.
+    /// Until this time, a client acquires again as soon as its call has failed or its release
+    /// has ended.
     pub(crate) busy_ms: u64,
     pub(crate) fault: Option<Fault>,
     pub(crate) bug: Option<Bug>,
@@ -31,6 +32,7 @@ pub(crate) struct Group {
     pub(crate) kind: Kind,
     pub(crate) clients: u64,
     pub(crate) is_reader: bool,
+    pub(crate) is_fenced: bool,
     /// When the first client begins. Each further client begins `step_ms` later.
     pub(crate) start_ms: u64,
     pub(crate) step_ms: u64,
@@ -70,6 +72,10 @@ pub(crate) enum Fault {
     Restart,
     /// The clocks of the nodes are 2 s apart.
     Skew,
+    /// The wall clock of every second client is behind by this many ms.
+    Behind(u64),
+    /// Each message is delayed by up to this many ms, as on a busy machine, and may be reordered.
+    Delay(u64),
     /// All messages may be reordered, and some are late.
     Reorder,
     /// For 3 s, the node has the key of a client with another list of nodes (R20).
@@ -82,6 +88,10 @@ pub(crate) enum Fault {
 pub(crate) enum Bug {
     ListenersFirst,
     OrderByArrival,
+    /// A waiter takes its queue position from its own wall clock.
+    OrderByOwnClock,
+    /// The driver never joins the queues.
+    NoQueues,
     PlacesNeverLapse,
     /// The driver joins the queues once after each attempt, and never renews its position.
     NoRenewal,
@@ -97,6 +107,7 @@ pub(crate) enum Bug {
 
 /// One acquire, the work under the lock, and the release. Times are in ns.
 pub(crate) struct Call {
+    pub(crate) client: usize,
     pub(crate) group: usize,
     pub(crate) began: u64,
     pub(crate) granted: Option<u64>,
@@ -104,7 +115,6 @@ pub(crate) struct Call {
     pub(crate) ended: Option<u64>,
     pub(crate) requests: u64,
     pub(crate) peeks: u64,
-    client: usize,
     session: Session,
     /// The latest release with which the call has joined each node's queue.
     joins: [Option<Op>; MAX_NODES],
@@ -220,8 +230,8 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
             Due::Own(Own::Fault | Own::Cancel) => {}
             Due::Own(Own::Done) => {
                 self.released = Some(self.kernel.now());
+                self.outcome.calls[number].ended = self.released;
                 self.input(number, |session, _, now| session.release(now).expect("it is held"));
-                self.finish(number);
             }
         }
     }
@@ -266,14 +276,19 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
             queued: None,
         });
         let is_released = self.group(number).kind == Kind::Released;
-        let proposal = Proposal::from_unix_micros(EPOCH_MS * 1_000 + began / 1_000).ok();
+        let unix_micros = (EPOCH_MS - self.behind_ms(client)) * 1_000 + began / 1_000;
+        let is_fenced = self.group(number).is_fenced;
+        let proposal = Proposal::from_unix_micros(unix_micros).ok().filter(|_| is_fenced);
+        let joins_queues = self.scenario.bug != Some(Bug::NoQueues);
         self.input(number, |session, list, now| {
             let begun = if is_released {
                 let since = QueuePosition::since_millis(EPOCH_MS + began / MS);
                 session.set_queue_position(Some(since));
                 session.acquire(now, nonce, proposal)
-            } else {
+            } else if joins_queues {
                 session.acquire_on(now, list, nonce, proposal)
+            } else {
+                session.acquire(now, nonce, proposal)
             };
             begun.expect("a new session is idle");
         });
@@ -296,7 +311,7 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
             match output {
                 Output::Command(command) => self.request(number, command),
                 Output::Event(Event::Granted(_)) => self.grant(number),
-                Output::Event(Event::Failed { .. }) => self.finish(number),
+                Output::Event(Event::Failed { .. } | Event::Released(_)) => self.finish(number),
                 Output::Event(Event::Lost { .. }) => panic!("the work is shorter than the ttl"),
                 Output::Event(_) => {}
             }
@@ -332,7 +347,7 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
 
     fn finish(&mut self, number: usize) {
         let (now, call) = (self.kernel.now(), &mut self.outcome.calls[number]);
-        call.ended = Some(now);
+        call.ended.get_or_insert(now);
         if now < self.scenario.busy_ms * MS {
             self.kernel.at(now, call.client, Own::Begin);
         }
@@ -340,6 +355,13 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
 
     fn group(&self, number: usize) -> Group {
         self.scenario.groups[self.outcome.calls[number].group]
+    }
+
+    fn behind_ms(&self, client: usize) -> u64 {
+        match self.scenario.fault {
+            Some(Fault::Behind(ms)) if client % 2 == 1 => ms,
+            Some(_) | None => 0,
+        }
     }
 
     fn is_dead(&self, number: usize) -> bool {
@@ -350,9 +372,11 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
 
     fn send(&mut self, number: usize, node: NodeId, due: Due<Own>) {
         let round_trip = self.scenario.round_trip_us * 1_000;
-        let is_ordered = self.scenario.fault != Some(Fault::Reorder);
+        let is_ordered = !matches!(self.scenario.fault, Some(Fault::Reorder | Fault::Delay(_)));
         let mut delay = self.kernel.delay(round_trip);
-        if !is_ordered && self.kernel.dice.chance(50) {
+        if let Some(Fault::Delay(max_ms)) = self.scenario.fault {
+            delay += self.kernel.dice.between(0, max_ms * MS);
+        } else if !is_ordered && self.kernel.dice.chance(50) {
             delay += 2 * round_trip;
         }
         let connection = is_ordered.then_some((self.outcome.calls[number].client, node));
@@ -407,6 +431,7 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
             let since = match bug {
                 Some(Bug::ListenersFirst) if !listens => since + 3_600_000,
                 Some(Bug::OrderByArrival) => wall,
+                Some(Bug::OrderByOwnClock) => since.saturating_sub(self.behind_ms(call.client)),
                 Some(_) | None => since,
             };
             Some(at(since).of(match (waiting, self.group(number).kind) {
