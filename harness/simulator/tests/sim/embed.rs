@@ -51,12 +51,8 @@ impl System for Embedded {
     type Node = Server;
 
     fn client(&self, config: &Config) -> Driver {
-        let nodes: Vec<_> =
-            (0..config.quorum().nodes().len()).map(|it| format!("n{it}:1")).collect();
-        let endpoint = Endpoint::new(&nodes).expect("addresses");
         Driver {
-            // The simulator's deadlines for becoming idle do not allow for the default second.
-            endpoint: endpoint.with_max_idle(config.node_timeout()),
+            endpoints: Vec::new(),
             config: *config,
             shifts: self.shifts,
             previous: None,
@@ -181,18 +177,21 @@ impl Node for Server {
     }
 }
 
-/// A simulated process. Its endpoint may still clean up after earlier locks during an acquire.
+/// A simulated process. Each acquire takes an endpoint that has no other lock left.
+///
+/// After an outage, the cleanup of an earlier lock can hold the endpoint's only slot. The time that
+/// a call is queued for a slot does not count towards its wait, but the checker would count it.
 #[derive(Debug)]
 struct Driver {
-    endpoint: Endpoint,
+    endpoints: Vec<Endpoint>,
     config: Config,
     shifts: bool,
     previous: Option<Vec<u8>>,
     now: Instant,
     /// The nonces by which the simulator identifies the acquires.
     nonces: Vec<Nonce>,
-    /// The lock that is being acquired, held or released.
-    lock: Option<LockId>,
+    /// The lock that is being acquired, held or released, with the index of its endpoint.
+    lock: Option<(usize, LockId)>,
     lease: Option<Lease>,
     streams: Vec<Stream>,
     opened: u32,
@@ -201,6 +200,7 @@ struct Driver {
 
 #[derive(Debug)]
 struct Stream {
+    endpoint: usize,
     id: ConnectionId,
     number: u32,
     sent: u32,
@@ -208,17 +208,40 @@ struct Stream {
 }
 
 impl Driver {
+    /// Returns the index of an endpoint without locks.
+    fn free_endpoint(&mut self) -> usize {
+        if let Some(index) = self.endpoints.iter().position(Endpoint::is_over) {
+            return index;
+        }
+
+        let nodes: Vec<_> =
+            (0..self.config.quorum().nodes().len()).map(|it| format!("n{it}:1")).collect();
+        self.endpoints.push(Endpoint::new(&nodes).expect("addresses"));
+        self.endpoints.len() - 1
+    }
+
+    fn set_max_idle(&mut self, index: usize, max_idle: Duration) {
+        let endpoint = self.endpoints.remove(index);
+        self.endpoints.insert(index, endpoint.with_max_idle(max_idle));
+    }
+
     /// Gives `token` the simulator's nonce, whose first half the endpoint may overwrite.
     fn restore(&self, token: &mut Token) {
         let nonce = self.nonces.iter().rfind(|it| it[8..] == token.nonce()[8..]);
         *token = Token::new(*nonce.expect("a nonce of ours"), token.attempt());
     }
 
-    fn act(&mut self, action: Action, out: &mut Outbox<Sent>) {
+    fn act(&mut self, endpoint: usize, action: Action, out: &mut Outbox<Sent>) {
         match action {
             Action::Connect(id, _) => {
                 self.opened += 1;
-                self.streams.push(Stream { id, number: self.opened, sent: 0, answered: 0 });
+                self.streams.push(Stream {
+                    endpoint,
+                    id,
+                    number: self.opened,
+                    sent: 0,
+                    answered: 0,
+                });
             }
             Action::Send(id, bytes) => {
                 let args = resp::arguments(&bytes).expect("a command");
@@ -241,8 +264,9 @@ impl Driver {
     fn answer(&mut self, sent: &Sent, reply: &Reply) -> Option<()> {
         let awaits = |it: &&mut Stream| it.number == sent.connection && it.answered <= sent.number;
         let stream = self.streams.iter_mut().find(awaits)?;
+        let endpoint = &mut self.endpoints[stream.endpoint];
         if *reply == Reply::Unknown || stream.answered < sent.number {
-            self.endpoint.handle_closed(self.now, stream.id, "reset");
+            endpoint.handle_closed(self.now, stream.id, "reset");
             return None;
         }
         stream.answered += 1;
@@ -250,13 +274,13 @@ impl Driver {
         if self.shifts && sent.asked() == Asked::Acquire {
             bytes = self.previous.replace(bytes.clone()).unwrap_or(bytes);
         }
-        bytes.chunks(7).for_each(|piece| self.endpoint.handle_bytes(self.now, stream.id, piece));
+        bytes.chunks(7).for_each(|piece| endpoint.handle_bytes(self.now, stream.id, piece));
         Some(())
     }
 
     /// Passes the endpoint's events on, and releases a lock that has failed or is lost.
-    fn report(&mut self, out: &mut Outbox<Sent>) {
-        while let Some((lock, mut event)) = self.endpoint.poll_event() {
+    fn report(&mut self, endpoint: usize, out: &mut Outbox<Sent>) {
+        while let Some((lock, mut event)) = self.endpoints[endpoint].poll_event() {
             if let Event::Granted(lease)
             | Event::Extended(lease)
             | Event::AtRisk { lease, .. }
@@ -265,17 +289,20 @@ impl Driver {
                 self.restore(&mut lease.token);
             }
             if let Event::Failed { .. } | Event::Lost { .. } | Event::Released(_) = event {
-                self.endpoint.release(self.now, lock);
+                self.endpoints[endpoint].release(self.now, lock);
                 self.lock = None;
+                // The simulator's deadlines for becoming idle do not allow for idle connections.
+                self.set_max_idle(endpoint, Duration::ZERO);
             }
             out.tell(event);
         }
     }
 
     fn read_lease(&mut self) -> Option<Lease> {
-        let lock = self.lock?;
-        let remaining = self.endpoint.remaining(self.now, lock);
-        let mut lease = self.endpoint.outcome(lock)?.ok().filter(|_| !remaining.is_zero())?;
+        let (index, lock) = self.lock?;
+        let endpoint = &mut self.endpoints[index];
+        let remaining = endpoint.remaining(self.now, lock);
+        let mut lease = endpoint.outcome(lock)?.ok().filter(|_| !remaining.is_zero())?;
         self.restore(&mut lease.token);
         Some(Lease { valid_until: self.now.saturating_add(remaining), ..lease })
     }
@@ -290,30 +317,34 @@ impl Client for Driver {
         match (input, self.lock) {
             (Input::Acquire { nonce, proposal, .. }, _) => {
                 let wall = Duration::from_micros(proposal.map_or(0, |it| it.fence().get()));
-                let lock = self.endpoint.acquire(now, "r", self.config, nonce, wall);
-                self.lock = Some(lock.expect("a valid call"));
+                let index = self.free_endpoint();
+                self.set_max_idle(index, Duration::from_secs(1));
+                let lock = self.endpoints[index].acquire(now, "r", self.config, nonce, wall);
+                self.lock = Some((index, lock.expect("a valid call")));
                 self.nonces.push(nonce);
             }
-            (Input::Extend, Some(lock)) => self.endpoint.extend(now, lock),
-            (Input::Release, Some(lock)) => self.endpoint.release(now, lock),
+            (Input::Extend, Some((index, lock))) => self.endpoints[index].extend(now, lock),
+            (Input::Release, Some((index, lock))) => self.endpoints[index].release(now, lock),
             (Input::Reply { request, reply, .. }, _) => {
                 self.got_reply = self.answer(&request, &reply).is_some()
             }
             _ => {}
         }
 
-        self.endpoint.handle_timeout(now);
+        self.endpoints.iter_mut().for_each(|it| it.handle_timeout(now));
         self.lease = self.read_lease();
-        self.report(out);
-        while let Some(action) = self.endpoint.poll_action() {
-            self.act(action, out);
-            // An action can replace a connection, and so fail the commands that were in flight.
-            self.report(out);
+        for index in 0..self.endpoints.len() {
+            self.report(index, out);
+            while let Some(action) = self.endpoints[index].poll_action() {
+                self.act(index, action, out);
+                // An action can replace a connection, and so fail the commands that were in flight.
+                self.report(index, out);
+            }
         }
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        self.endpoint.poll_timeout()
+        self.endpoints.iter().filter_map(Endpoint::poll_timeout).min()
     }
 
     fn lease(&self) -> Option<Lease> {
@@ -325,7 +356,7 @@ impl Client for Driver {
     }
 
     fn is_quiet(&self) -> bool {
-        self.endpoint.is_over()
+        self.endpoints.iter().all(Endpoint::is_over)
     }
 
     fn got_reply(&self) -> bool {
