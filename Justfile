@@ -347,7 +347,6 @@ simulate-more: (sim "--first $(first_seed) --seeds 1000000") \
 
 [private]
 simulate-more-npm: (simulate-npm "--seeds 100000")
-    scripts/sim-npm-canary.sh
 
 [private]
 test-more-faults: pack build-plugin (harness "stress --for 1m --seed $(first_seed) --clients 40") \

@@ -149,7 +149,7 @@ SLOW_STAGES = {
     "test-seeds": "the simulated tests with the seeds of this night",
     "test-load-map": "each cell of the load map, with each client",
     "simulate-more": "a million seeds, larger models and more properties",
-    "simulate-more-npm": "the npm package with 100,000 seeds, and the faults of an earlier one",
+    "simulate-more-npm": "the npm package with 100,000 seeds",
     "test-more-faults": "all drivers in all scenarios, and in random plans",
     "test-containers": "the harness with servers in containers",
     "test-harness": "all planted bugs of the simulator, and Rust's tests of the night",

@@ -1,5 +1,8 @@
 // Planted bugs. Each wraps the package, and the simulation has to report its finding.
 import { givingUp, slowBurst } from "./rates.js";
+import { sleep } from "./world.js";
+
+const isContended = (error) => error.name === "ContendedError";
 
 export const bugs = [
     {
@@ -113,5 +116,54 @@ export const bugs = [
             },
         }),
         fits: ({ call }) => call === "extend",
+    },
+    {
+        name: "a burst over sockets gets no backpressure",
+        finding: "NoQuorumError",
+        // Each call gets a client of its own, so the calls share no window.
+        plant: ({ Redlatch }) => ({
+            Redlatch: class {
+                constructor(nodes) {
+                    this.acquire = (...args) => new Redlatch(nodes).acquire(...args);
+                    this.using = (...args) => new Redlatch(nodes).using(...args);
+                }
+            },
+        }),
+        fits: ({ load, transport, call }) => load === "burst" && transport === "socket" && ["using", "readers", "several", "acquire", "extend"].includes(call),
+    },
+    {
+        name: "a burst over HTTP sends its commands as if each node had a socket",
+        finding: "NoQuorumError",
+        plant: ({ upstash }) => ({ upstash: (options) => ({ ...upstash({ ...options, batch: false }), isHttp: false }) }),
+        fits: ({ load, transport }) => load === "burst" && transport === "pipelines",
+    },
+    {
+        name: "a client does not notice another list of nodes",
+        finding: "two holders",
+        // A client whose nodes have no addresses neither marks its tokens nor checks others.
+        plant: ({ ioredis }) => ({ ioredis: (client) => ({ ...ioredis(client), address: undefined }) }),
+        fits: ({ load }) => load === "lists",
+    },
+    {
+        name: "a call for a permit does not outlast a transient failure",
+        finding: "NoQuorumError",
+        plant: ({ Semaphore }) => ({
+            Semaphore: class extends Semaphore {
+                acquire = (ttl, options) =>
+                    super.acquire(ttl, { ...options, wait: 0 }).catch((error) => (isContended(error) ? super.acquire(ttl, options) : Promise.reject(error)));
+            },
+        }),
+        fits: ({ load, call }) => load === "rivals" && call === "semaphore",
+    },
+    {
+        name: "a waiter for a permit polls instead of queueing",
+        finding: "a waiter is passed over",
+        plant: ({ Semaphore }) => ({
+            Semaphore: class extends Semaphore {
+                acquire = (ttl, options) =>
+                    super.acquire(ttl, { ...options, wait: 0 }).catch((error) => (isContended(error) ? sleep(200).then(() => this.acquire(ttl, options)) : Promise.reject(error)));
+            },
+        }),
+        fits: ({ load, call }) => load === "stream" && call === "semaphore",
     },
 ];

@@ -3,8 +3,6 @@
 //   --seeds COUNT     how many situations to try
 //   --seed FIRST      where to begin, instead of REDLATCH_BASE_SEED; without --seeds, prints the
 //                     commands of that one
-//   --package FOLDER  a project that has installed another version of the package
-//   --local           gives Workers the clock of a local workerd, not that of a deployed one
 import { createRequire } from "node:module";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
@@ -17,17 +15,15 @@ import { run, world } from "./world.js";
 
 /** How many commands before its first finding a failure prints. */
 const CONTEXT = 60;
-/** How many seeds may pass before a planted bug is found. */
-const MAX_SEEDS_FOR_BUG = 10_000;
+/** How many seeds may pass before a planted bug is found. The rarest shows in about 1 of 4,000. */
+const MAX_SEEDS_FOR_BUG = 100_000;
 
 const text = { type: "string" };
-const { values } = parseArgs({ options: { seeds: text, seed: text, package: text, local: { type: "boolean" } } });
+const { values } = parseArgs({ options: { seeds: text, seed: text } });
 const [first, count] = [Number(values.seed ?? firstSeed), Number(values.seeds ?? (values.seed ? 1 : 3000))];
 if (!Number.isInteger(first + count) || count < 1) throw new Error("--seed and --seeds take whole numbers");
-const require = createRequire(resolve(values.package ?? FRESH, "package.json"));
+const require = createRequire(resolve(FRESH, "package.json"));
 const api = { ...require("redlatch"), Redlock: require("redlatch/redlock").default };
-// An earlier release may retry a whole burst without end, and a virtual hour of that takes minutes.
-const maxEvents = values.package ? 1_000_000 : Infinity;
 
 async function play(seed, trace, bug) {
     let plan, application;
@@ -35,20 +31,16 @@ async function play(seed, trace, bug) {
     const main = async () => {
         const planted = { ...api, ...bug?.plant(api) };
         plan = draw();
-        if (values.local && plan.runtime === "workerd") plan.runtime = "local workerd";
-
         application = new Application(planted, plan);
         if (!bug || bug.fits(plan)) await application.run();
     };
-    const hasEnded = await run(seed, main, maxEvents);
+    const hasEnded = await run(seed, main);
     return { plan, trace, time: world.now, findings: hasEnded ? [...application.findings] : ["a call hangs"] };
 }
 
 // Clients with different lists warn of each other.
 process.emitWarning = () => {};
 Error.stackTraceLimit = 0;
-// An earlier release refuses newer options. Such a situation counts as a call that hangs.
-if (values.package) process.on("unhandledRejection", () => {});
 const [kinds, failures] = [new Map(), new Map()];
 // One seed makes no rate, and its replay has to show what it has added to one.
 const excuse = count === 1 ? (result) => result : createExcuse();
@@ -72,7 +64,7 @@ async function isFound(bug) {
 }
 
 const missed = [];
-for (const bug of count > 1 && !values.package ? bugs : []) {
+for (const bug of count > 1 ? bugs : []) {
     if (await isFound(bug)) kinds.set(`it finds that ${bug.name}`, true);
     else missed.push(bug);
 }
