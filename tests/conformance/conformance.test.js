@@ -1,7 +1,6 @@
 // Runs each row of the table with each client, on real servers: `just test-conformance`.
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { readFileSync, readdirSync } from "node:fs";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { useServers } from "../kit/fleet.js";
@@ -14,29 +13,24 @@ import { table } from "./table.js";
 // Each client gets servers on its own clock. On a slow machine, virtual time falls behind real
 // time: a server in real time would expire a key before a client in virtual time has renewed it.
 useVirtualTime({ servers: false });
-const inRealTime = await startFleets();
+const inRealTime = await startServers();
 shareTimeWithNewServers();
-const inVirtualTime = await startFleets();
+const inVirtualTime = await startServers();
 
-/** Starts three servers that have the current scripts, and three that have the released ones. */
-async function startFleets() {
-    const fleets = { current: await useServers(3), released: await useServers(3) };
+/** Starts three servers that have the scripts. */
+async function startServers() {
+    const servers = await useServers(3);
 
     // A program that has ended cannot send a script that the slowest node lacks.
-    const nodes = fleets.current.map((server) => `--node=redis://127.0.0.1:${server.port}`);
+    const nodes = servers.map((server) => `--node=redis://127.0.0.1:${server.port}`);
     const loaded = await run(join(import.meta.dirname, "../../target/debug/redlatch"), ["load-scripts", "--config=/dev/null", "--node-timeout=20s", ...nodes]);
     assert.equal(loaded.code, 0, loaded.log);
-
-    const released = join(import.meta.dirname, "../../crates/redlatch-core/src/wire/lua/released");
-    for (const file of readdirSync(released, { recursive: true }).filter((name) => name.endsWith(".lua"))) {
-        for (const { client } of fleets.released) await client.script("LOAD", readFileSync(join(released, file), "utf8"));
-    }
-    return fleets;
+    return servers;
 }
 
-async function check({ given = [], call, work = [], outcome, message, leaves, lasts, maxConnections = Infinity, scripts = "current" }, who) {
-    const fleets = IN_THIS_PROCESS.includes(who) ? inVirtualTime : inRealTime;
-    const scene = new Scene(fleets[scripts], `job:${randomBytes(8).toString("hex")}@1`, who);
+async function check({ given = [], call, work = [], outcome, message, leaves, lasts, maxConnections = Infinity }, who) {
+    const servers = IN_THIS_PROCESS.includes(who) ? inVirtualTime : inRealTime;
+    const scene = new Scene(servers, `job:${randomBytes(8).toString("hex")}@1`, who);
     try {
         for (const step of given) await step(scene);
         const result = call ? await scene.call(call, work) : {};

@@ -34,7 +34,6 @@ const commands = {
     extend: /@1\r\n\$40\r\n\w+\r\n\$7\r\n3605000/,
     mark: /@1\r\n\$40\r\n\w+\r\n\$7\r\n(35|3600000)/,
     replace: /[0-9a-f]{32}ffffffff/,
-    overwrite: /\$7\r\nKEEPTTL/,
 };
 
 /** Replaces the scripts of commands by one that returns the error. */
@@ -58,7 +57,8 @@ export class Scene {
     #refusal;
     /** For each node, the connection that leads to a former primary, once one has sent a script. */
     #toFormerPrimary;
-    #lacksScripts = false;
+    /** Matches the commands whose scripts the nodes lack. */
+    #lacksScripts;
     #url = (url) => url;
     #database = "";
     #user;
@@ -181,9 +181,9 @@ export class Scene {
         for (const node of NODES) this.#relays[node].refuse = nodes.includes(node) ? refuse : undefined;
     }
 
-    /** The nodes know no script by its hash, so each takes a second round trip. */
-    forgetScripts() {
-        this.#lacksScripts = true;
+    /** The nodes know no script by its SHA, or only lack the script of this command. */
+    forgetScripts(command) {
+        this.#lacksScripts = command ? commands[command] : /^/;
     }
 
     /** All nodes answer each script with this error. */
@@ -235,13 +235,6 @@ export class Scene {
         // A program ends soon after a majority has the mark, so this node must not be the slowest.
         const untilMark = () => until("the node has got the mark", () => commands.mark.test(this.#received[node]));
         if (!OVER_HTTP.includes(this.who)) this.beforeCommand("mark", (node + 1) % 3, untilMark);
-    }
-
-    /** All nodes get this command at once, because a program does not wait for the slowest. */
-    together(command) {
-        let sent = 0;
-        const untilAll = () => ++sent && until(`each node is about to get ${command}`, () => sent === NODES.length);
-        if (!OVER_HTTP.includes(this.who)) for (const node of NODES) this.beforeCommand(command, node, untilAll);
     }
 
     /** The client is a user with these rights. */
@@ -313,7 +306,7 @@ export class Scene {
             for (const hook of this.#hooks[node]) await hook(bytes.toString());
             const error = this.#errorFor(node, route, bytes);
             this.#received[node] += bytes;
-            return error ? failing(bytes, error) : this.#lacksScripts ? unknown(bytes) : bytes;
+            return error ? failing(bytes, error) : this.#lacksScripts?.test(bytes.toString()) ? unknown(bytes) : bytes;
         };
         this.#closers.push(() => relay.close());
         return (await relay.listen(this.#host)).port;

@@ -8,7 +8,6 @@
 // leaves   the content of the key on each node afterwards
 // lasts    the ttl of that key
 // maxConnections  how many connections the nodes may get in all
-// scripts  "released" for nodes that have only the scripts of the last release
 // except   the clients that cannot express the row, each with the reason; `has` in clients.js
 //          leaves out those that lack its call
 import assert from "node:assert/strict";
@@ -31,7 +30,6 @@ const fresh = (scene) => scene.declareFresh();
 const allow = (rights) => (scene) => scene.allow(rights);
 /** The work begins with a majority, so the last node may not have the key yet. */
 const onAllNodes = (scene) => scene.untilKey("NAME", 3);
-const inStep = (scene) => onAllNodes(scene).then(() => scene.together("overwrite"));
 const refusal = (status, error) => (scene) => scene.refuse(status, error);
 const gateway = (status, body) => (scene) => scene.intercept(status, body);
 const loginInUrl = (login) => (scene) => scene.logInByUrl(login);
@@ -39,6 +37,7 @@ const fail = () => "failed";
 const stop = () => "stop";
 const hang = () => "hang";
 const withoutScripts = (scene) => scene.forgetScripts();
+const withoutScript = (command) => (scene) => scene.forgetScripts(command);
 /** The nodes lose the key of the first work, which then returns. */
 const firstKeyVanishes = (scene) => scene.works.fences.length === 1 && onAllNodes(scene).then(() => scene.set("free"));
 /** The node loses the key, and the holder writes it again. */
@@ -121,6 +120,8 @@ const permit = { op: "permit", permits: 2, wait: 0 };
 /** The rights that docs/permissions.md lists for scripts, without those to send them. */
 const LEAST = "~job:* ~redlatch:queue:{job:*} +evalsha +get +set +pttl +pexpire +del +time +zrem +zrange";
 const FENCES = "~redlatch:fence:{job:*}";
+const withoutEval = user(`${LEAST} ${FENCES}`);
+const LOAD_SCRIPTS = "run `redlatch load-scripts`";
 
 export const table = {
     locks: {
@@ -133,6 +134,8 @@ export const table = {
         "one node may be down": { given: [down(0)], call: lock, outcome: "ran" },
         "two may not": { given: [down(0, 1)], call: lock, outcome: "outage", leaves: all("free") },
         "a wrong password ends the wait": { given: [wrongPassword], call: { ...lock, wait: HOUR }, outcome: "denied" },
+        "so do scripts that the user may not send": { given: [withoutEval, withoutScripts], call: { ...lock, wait: HOUR }, outcome: "outage", message: LOAD_SCRIPTS, leaves: all("free") },
+        "and the script of readers": { given: [user(`${LEAST} ~redlatch:*`), withoutScripts], call: { ...lock, shared: true }, outcome: "outage", message: LOAD_SCRIPTS },
         "a lock that the nodes have lost is reported": { call: lock, work: [key("free")], outcome: "lost" },
         "a renewed lock outlasts nodes that lose it one after the other": {
             call: { ...lock, ttl: 12_000, renewUpTo: HOUR },
@@ -321,8 +324,10 @@ export const table = {
         "the plain dialect knows the mark": { given: [meanwhile({ ...once, plain: true }, "ran")], call: { ...once, plain: true }, outcome: "done" },
         "a key prefix applies": { given: [meanwhile({ ...once, keyPrefix: "a:" }, "ran")], call: { ...once, keyPrefix: "a:" }, outcome: "done", leaves: all("free") },
         "a user without fences needs no right to them": { given: [user(`${LEAST} +eval`), key("done")], call: { ...once, fence: false }, outcome: "done" },
-        "the scripts of a release suffice": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: once, work: [inStep], outcome: "ran", leaves: all("done"), lasts: HOUR },
-        "also with a time of recovery": { scripts: "released", given: [user(`${LEAST} ${FENCES}`)], call: webhook, work: [inStep], outcome: "ran", leaves: all("done"), lasts: DAY },
+        "loaded scripts suffice": { given: [withoutEval], call: once, work: [onAllNodes], outcome: "ran", leaves: all("done"), lasts: HOUR },
+        "also with a time of recovery": { given: [withoutEval], call: webhook, work: [onAllNodes], outcome: "ran", leaves: all("done"), lasts: DAY },
+        "a job does not run without scripts": { given: [withoutEval, withoutScripts], call: once, outcome: "outage", message: LOAD_SCRIPTS, leaves: all("free") },
+        "nor is its state known": { given: [withoutEval, withoutScripts], call: isDone, outcome: "outage", message: LOAD_SCRIPTS },
         "the lock has that time, and the mark has keep": { call: webhook, work: [onAllNodes, lasts(HOUR), meanwhile(once, "running")], outcome: "ran", leaves: all("done"), lasts: DAY },
         "keep may then exceed the restart guard": { given: [fresh], call: { ...webhook, restartGuard: HOUR }, outcome: "ran", lasts: DAY },
         "without it, keep may equal the guard, and the mark lasts no longer": { given: [fresh], call: { ...once, restartGuard: HOUR }, outcome: "ran", lasts: HOUR },
@@ -385,6 +390,7 @@ export const table = {
         "its wait covers nodes that fail": { given: [(scene) => scene.failOnce()], call: { ...permit, wait: HOUR }, outcome: "ran" },
         "without a wait, that is an error": { given: [down(0, 1)], call: permit, outcome: "outage" },
         "a wrong password ends the wait": { given: [wrongPassword], call: { ...permit, wait: HOUR }, outcome: "denied" },
+        "so do scripts that the user may not send": { given: [withoutEval, withoutScripts], call: { ...permit, wait: HOUR }, outcome: "outage", message: LOAD_SCRIPTS },
         "a user without MGET finds the free one of many": { given: [user("+@all ~* &* -mget"), permits(1, 2, 3, 4, 5, 6, 8)], call: { ...permit, permits: 8 }, outcome: "ran" },
         "a limit on attempts ends the wait": { given: [permits(1, 2)], call: { ...permit, wait: HOUR, maxAttempts: 1 }, outcome: "contended", except: { command: "it has no such setting" } },
         "the turn of an earlier release keeps no call from a free permit": {
@@ -445,7 +451,9 @@ export const table = {
         "too few answers are an error": { given: [key("lock"), down(0, 1)], call: revoke, outcome: "outage" },
         "the plain dialect revokes its lock": { given: [key("lock")], call: { ...revoke, plain: true }, outcome: "revoked", leaves: all("revoked") },
         "and no hash that expires": { given: [key("hash", undefined, HOUR)], call: { ...revoke, plain: true, foreign: true }, outcome: "refused", leaves: all("hash") },
-        "the scripts of a release suffice": { scripts: "released", given: [user(LEAST), key("lock")], call: revoke, outcome: "revoked", leaves: all("revoked") },
+        "loaded scripts suffice": { given: [user(LEAST), key("lock")], call: revoke, outcome: "revoked", leaves: all("revoked") },
+        "a missing script is an error": { given: [user(LEAST), key("lock"), withoutScript("replace")], call: revoke, outcome: "outage", message: LOAD_SCRIPTS, leaves: all("lock") },
+        "and so are missing scripts": { given: [user(LEAST), key("lock"), withoutScripts], call: revoke, outcome: "outage", message: LOAD_SCRIPTS, leaves: all("lock") },
     },
 
     inspect: {

@@ -125,13 +125,6 @@ enum Old {
 }
 
 impl Replacement {
-    /// Creates a replacement that turns `token` into the mark of a finished job. Use it on a node
-    /// that lacks the [`MARK`](wire::MARK) script.
-    #[must_use]
-    pub const fn done(token: Token) -> Self {
-        Self { token: token.done(), old: Old::Token(token) }
-    }
-
     /// Creates the replacement that revokes a lock: see [`Content::may_revoke`].
     #[must_use]
     pub const fn revoke(nonce: [u8; 16], is_foreign: bool) -> Self {
@@ -170,7 +163,7 @@ impl Replacement {
     }
 
     /// Returns `true` if the script would replace the value in `sighting`. This runs the script's
-    /// check in the client, for a user without the ACL permission to run the script.
+    /// check in the client, for the plain dialect on a server without scripts.
     #[must_use]
     pub fn applies_to(&self, sighting: &Sighting) -> bool {
         sighting.key.remaining.is_some()

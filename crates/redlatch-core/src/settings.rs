@@ -33,10 +33,6 @@ pub const MAX_REQUESTS: u32 = 40;
 /// because a released lock should not stay unused for minutes.
 pub const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
 
-/// How often a client checks whether a node has the current scripts, after it has fallen back to
-/// the scripts of an earlier Redlatch version.
-pub const SCRIPT_RECHECK: Duration = Duration::from_secs(30);
-
 const MIN_FENCE_RETENTION_SECS: u64 = 60;
 
 /// The reason why a setting is invalid.

@@ -3,7 +3,7 @@
 use redlatch_core::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    PEEK, RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, all_scripts,
+    PEEK, RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, all_scripts,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
 
@@ -137,11 +137,11 @@ impl<'a> Command<'a> {
         let [name, rest @ ..] = args else { return Err(UNSUPPORTED) };
         match (name.to_ascii_uppercase().as_slice(), rest) {
             (b"EVALSHA", [sha1, rest @ ..]) => {
-                let script = find(|script| script.sha1.as_bytes() == *sha1);
+                let script = all_scripts().find(|script| script.sha1.as_bytes() == *sha1);
                 parse_script(script.ok_or(NO_SCRIPT)?, rest)
             }
             (b"EVAL", [text, rest @ ..]) => {
-                let script = find(|script| script.text.as_bytes() == *text);
+                let script = all_scripts().find(|script| script.text.as_bytes() == *text);
                 parse_script(script.ok_or(UNSUPPORTED)?, rest)
             }
             (b"SET", &[name, token, b"NX", b"PX", ttl]) => {
@@ -157,8 +157,7 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Returns `true` if the command is an acquire that requests hints (extra items in the reply), and
-/// its script supports them.
+/// Returns `true` if the command is an acquire that requests hints (extra items in the reply).
 pub(crate) fn wants_hints(args: &[&[u8]]) -> bool {
     /// The number of arguments of an acquire without hints.
     const ARGS: usize = 6;
@@ -166,14 +165,6 @@ pub(crate) fn wants_hints(args: &[&[u8]]) -> bool {
     let matches = |it: &Script| [it.sha1, it.text].map(str::as_bytes).contains(script);
     index(keys).is_ok_and(|keys| rest.len() > keys + ARGS)
         && [ACQUIRE, ACQUIRE_SEVERAL, SHARED].iter().any(matches)
-}
-
-/// Finds the script that matches `predicate`. If that is an older version of a script, returns the
-/// current version instead, because the model implements only current versions.
-fn find(predicate: impl Fn(&Script) -> bool) -> Option<Script> {
-    let script = all_scripts().find(predicate)?;
-    let versions = VERSIONS.iter().find(|versions| versions.released.contains(&script.sha1));
-    Some(versions.map_or(script, |versions| versions.current))
 }
 
 /// Parses a script call. The arguments are explained at the top of each Lua file.

@@ -158,30 +158,20 @@ impl Node {
         encoded.swap_remove(0)
     }
 
-    /// Runs a command that revokes a lock, or marks its job as done. Returns `None` for all other
-    /// commands.
+    /// Runs `replace.lua`, which revokes a lock. Returns `None` for all other commands.
     fn replace(&mut self, now: WallMillis, args: &[&[u8]]) -> Option<Value> {
-        let is_script = |it: &[u8]| [REPLACE.sha1, REPLACE.text].map(str::as_bytes).contains(&it);
-        let (name, token, pattern) = match *args {
-            [b"SET", name, token, b"XX", b"KEEPTTL"] => (name, token, None),
-            [b"EVALSHA" | b"EVAL", script, b"1", name, token, pattern] if is_script(script) => {
-                (name, token, Some(pattern))
-            }
-            _ => return None,
-        };
+        let [b"EVALSHA" | b"EVAL", script, b"1", name, token, pattern] = *args else { return None };
+        [REPLACE.sha1, REPLACE.text].into_iter().find(|it| it.as_bytes() == script)?;
         let token = Token::from_hex(token).ok()?;
         // `pattern` is a Lua pattern for the values that `replace.lua` may replace. The model has
         // no Lua: if the pattern is plain hex, it is matched as a prefix of the token. The model
         // stores nothing but tokens, so any other pattern is taken to match every key.
-        let digits = pattern.filter(|it| it.iter().all(u8::is_ascii_hexdigit)).unwrap_or_default();
+        let digits = if pattern.iter().all(u8::is_ascii_hexdigit) { pattern } else { b"" };
         let key = self.read_key(now, name).filter(|key| key.token.to_hex().starts_with(digits));
         if let Some(key) = key {
             self.set_key(name, Some(Key { token, ..key }));
         }
-        Some(match pattern {
-            Some(_) => Value::ints([key.is_some().into()]),
-            None => key.map_or(Value::Nil, |_| Value::Status("OK")),
-        })
+        Some(Value::ints([key.is_some().into()]))
     }
 
     /// Runs `mark.lua`, which marks a job's lock as done. Returns `None` for all other commands.

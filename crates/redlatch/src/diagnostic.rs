@@ -169,8 +169,8 @@ pub enum Problem {
     /// The node does not sync its append-only file while it saves in the background, and there is
     /// no restart guard.
     NoSyncOnRewrite,
-    /// The node lacks scripts of this version, and the user may not send them. The client falls
-    /// back to the scripts of an earlier release, if the node has them.
+    /// The node lacks scripts of this version, and the user may not send them. Commands that
+    /// need them fail on this node.
     MissingScripts {
         /// Their names, such as `acquire`.
         scripts: Vec<&'static str>,
@@ -411,16 +411,9 @@ impl Problem {
                 "give the user +evalsha, and load the scripts with `redlatch load-scripts` or give the user +eval \
                  (see docs/permissions.md)",
             ),
-            Self::MissingScripts { scripts } => describe(
+            Self::MissingScripts { scripts } => warning(
                 "missing_scripts",
-                Severity::Advice,
-                format!(
-                    "lacks scripts that this user may not send: {}. With those of an earlier release, locks \
-                     still exclude each other. But a reader's fence can be too low after a node has lost data. With \
-                     those of 0.1.0, clients also miss holders with another list of nodes, and pollers have no place \
-                     in the queues",
-                    scripts.join(", ")
-                ),
+                format!("lacks scripts that this user may not send: {}", scripts.join(", ")),
                 "run `redlatch load-scripts` of this version as a user with +script|load, after each start of \
                  the server",
             ),

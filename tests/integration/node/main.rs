@@ -12,10 +12,10 @@ use std::time::{Duration, SystemTime};
 
 use fastrand::Rng;
 use redis::{Connection, ConnectionLike, PubSub};
-use redlatch_core::inspection::Replacement;
+use redlatch_core::inspection::{Replacement, Sighting};
 use redlatch_core::wire::batch::Kind;
 use redlatch_core::wire::{
-    BATCH, Compare, Dialect, Form, Keys, MARK, MARKER, Wire, WireError, all_scripts,
+    BATCH, Compare, Dialect, Form, KeyState, Keys, MARK, MARKER, Wire, WireError, all_scripts,
     encode_declare_fresh,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
@@ -108,13 +108,13 @@ fn draw_command(rng: &mut Rng) -> Result<Vec<Vec<u8>>, WireError> {
     let mut buffer = [0; 1024];
     let args = match rng.u8(..40) {
         0 => encode_declare_fresh(b"", form, &mut buffer)?,
-        1..=5 => wire.encode_inspect(form, &mut buffer)?,
+        1..=5 => wire.encode_look(true, &mut buffer)?,
         6 => {
             let token = draw_op(rng).token();
-            let replacement = match rng.u8(..4) {
-                0 => Replacement::revoke(token.nonce(), rng.bool()),
-                1.. => Replacement::done(token),
-            };
+            let revocation = Replacement::revoke(draw_op(rng).token().nonce(), rng.bool());
+            let key = KeyState { holder: Some(1), remaining: Some(Duration::ZERO), fence: None };
+            let of_writer = revocation.of_writer(&Sighting { key, token: Some(token) });
+            let replacement = of_writer.filter(|_| rng.u8(..4) > 0).unwrap_or(revocation);
             return Ok(
                 replacement.encode(names[0], |args| args.iter().map(|it| it.to_vec()).collect())
             );

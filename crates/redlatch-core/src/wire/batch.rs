@@ -14,7 +14,7 @@
 
 use core::time::Duration;
 
-use super::script::{ACQUIRE, BATCHES, EXTEND, RELEASE, Script};
+use super::script::{ACQUIRE, BATCH, EXTEND, RELEASE, Script};
 use crate::command::{Op, Reply};
 use crate::names::{ACCEPTED, REJECTED};
 
@@ -132,7 +132,7 @@ impl<'a> Member<'a> {
 #[must_use]
 pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<'a>>> {
     let [_, script, keys, rest @ ..] = command else { return None };
-    if !BATCHES.iter().any(|it| [it.sha1, it.text].map(str::as_bytes).contains(script)) {
+    if ![BATCH.sha1, BATCH.text].map(str::as_bytes).contains(script) {
         return None;
     }
     let (mut keys, rest) = rest.split_at_checked(str::from_utf8(keys).ok()?.parse().ok()?)?;

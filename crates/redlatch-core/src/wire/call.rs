@@ -1,8 +1,13 @@
 //! Calls a script on a node that may not have it, or whose user may not send it.
 
-use super::script::{RELEASE, VERSIONS, Versions};
+use super::script::{REQUIRED_SCRIPTS, Script};
 
-/// Tracks how one command calls its script, and which ways of calling it have already failed.
+/// Clients put this text before a node's error after [`ScriptFailure::Missing`].
+#[doc(hidden)]
+pub const MISSING_SCRIPT: &str = "has no scripts of this version (run `redlatch load-scripts`)";
+
+/// Tracks whether one command calls its script by SHA (`EVALSHA`) or sends its source (`EVAL`). If
+/// one way fails, the command tries the other.
 ///
 /// Encode the command in [`Form::Sha1`](super::Form::Sha1), and replace its first two arguments by
 /// [`head`](Self::head). If the node replies with an error, call [`after`](Self::after). Once a way
@@ -15,23 +20,19 @@ use super::script::{RELEASE, VERSIONS, Versions};
 /// let call = ScriptCall::HASH.after(sha1, b"NOSCRIPT No matching script")?;
 /// assert_eq!(call.head(sha1), Some(["EVAL", RELEASE.text]));
 ///
-/// // This user may not send scripts, but the node may have cached an earlier version.
-/// let call = call.after(sha1, b"NOPERM no permissions to run the 'eval' command")?;
-/// assert!(call.is_released());
+/// // This user may not send scripts, so an operator has to load them.
+/// let failure = call.after(sha1, b"NOPERM no permissions to run the 'eval' command");
+/// assert_eq!(failure, Err(ScriptFailure::Missing));
 /// # Ok::<(), ScriptFailure>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct ScriptCall {
-    way: u8,
-    /// A bit set: bit `n` is set if way `n` has failed. The top bit is the flag [`NO_HASHES`].
-    failed: u8,
-}
+pub struct ScriptCall(Try);
 
 /// The error when a script cannot be called in any other way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ScriptFailure {
-    /// The node has no version of the script, and the user may not send it. That stays so until an
-    /// operator loads the scripts.
+    /// The node lacks the script, and the user may not send it. That stays so until an operator
+    /// runs `redlatch load-scripts`.
     Missing,
     /// The user may run no script, neither with `EVALSHA` nor with `EVAL`.
     Forbidden,
@@ -39,56 +40,32 @@ pub enum ScriptFailure {
     Other,
 }
 
-const HASH: u8 = 0;
-const SOURCE: u8 = 1;
-/// A *way* is a method of calling a script: `HASH` is `EVALSHA`, and `SOURCE` is `EVAL`. The ways
-/// from `RELEASED` on use `EVALSHA` with the SHA from a Redlatch release: `RELEASED` is the latest
-/// release, and each higher number is one release older.
-const RELEASED: u8 = 2;
-/// The flag in `ScriptCall::failed` that is set if the node does not allow `EVALSHA`.
-const NO_HASHES: u8 = 1 << 7;
-
-// Check that each way has its own bit in `failed`, below `NO_HASHES`. If a way used the bit of
-// `NO_HASHES`, its failure would set that flag, and a missing script would be reported as
-// forbidden.
-const _: () = {
-    let mut scripts = VERSIONS;
-    while let [script, rest @ ..] = scripts {
-        let has_room = ways(script) as u32 <= NO_HASHES.trailing_zeros();
-        assert!(has_room, "a script has too many released versions; widen `ScriptCall::failed`");
-        scripts = rest;
-    }
-};
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Try {
+    Hash,
+    Text,
+    /// `EVAL`, because the node lacks the script.
+    TextAfterMiss,
+    /// `EVAL`, because the node refuses `EVALSHA`.
+    TextAfterRefusal,
+    /// `EVALSHA`, because the node refuses `EVAL`.
+    HashAfterRefusal,
+}
 
 impl ScriptCall {
     /// Begins with the script's SHA (`EVALSHA`), which saves bytes.
-    pub const HASH: Self = Self { way: HASH, failed: 0 };
+    pub const HASH: Self = Self(Try::Hash);
     /// Begins with the script's source (`EVAL`), for transports that may not know `EVALSHA`.
-    pub const TEXT: Self = Self { way: SOURCE, failed: 0 };
-
-    /// A command that probes whether a node has the current scripts. It passes no keys, so the
-    /// script fails before it writes anything.
-    #[doc(hidden)]
-    pub const PROBE: [&str; 3] = ["EVALSHA", RELEASE.sha1, "0"];
-
-    /// Takes the `error` with which a node has replied to [`PROBE`](Self::PROBE). An error from
-    /// inside the script shows that the node has the current scripts, so in that case this returns
-    /// `HASH`. Otherwise it returns `self`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn after_probe(self, error: &[u8]) -> Self {
-        if contains(error, b"ERR ") && !is_missing(error) { Self::HASH } else { self }
-    }
+    pub const TEXT: Self = Self(Try::Text);
 
     /// Returns the first two arguments that call the script whose SHA is `sha1`, or `None` if there
     /// is no such script.
     #[must_use]
     pub fn head(self, sha1: &[u8]) -> Option<[&'static str; 2]> {
         let script = find(sha1)?;
-        Some(match self.way_for(script) {
-            HASH => ["EVALSHA", script.current.sha1],
-            SOURCE => ["EVAL", script.current.text],
-            way => ["EVALSHA", script.released.get(usize::from(way - first_released(script)))?],
+        Some(match self.0 {
+            Try::Hash | Try::HashAfterRefusal => ["EVALSHA", script.sha1],
+            Try::Text | Try::TextAfterMiss | Try::TextAfterRefusal => ["EVAL", script.text],
         })
     }
 
@@ -98,81 +75,50 @@ impl ScriptCall {
     /// # Errors
     /// [`ScriptFailure`] if no other way can help.
     pub fn after(self, sha1: &[u8], error: &[u8]) -> Result<Self, ScriptFailure> {
-        let script = find(sha1).ok_or(ScriptFailure::Other)?;
-        let way = self.way_for(script);
-        let mut failed = self.failed | 1 << way;
-        if is_forbidden(error) {
-            failed |= if way == SOURCE { 0 } else { NO_HASHES };
-        } else if !is_missing(error) {
+        let is_refused = is_forbidden(error);
+        if find(sha1).is_none() || !(is_refused || is_missing(error)) {
             return Err(ScriptFailure::Other);
         }
-        // If the script of an earlier release was missing, try even older releases first, and only
-        // then wrap around to the current script.
-        let first = if way >= RELEASED { way } else { HASH };
-        let is_open =
-            |way: &u8| failed >> way & 1 == 0 && (*way == SOURCE || failed & NO_HASHES == 0);
-        let exists = |way: &u8| !(RELEASED..first_released(script)).contains(way);
-        let way = (first..ways(script)).chain(HASH..first).filter(exists).find(is_open);
-        let failure =
-            if failed & NO_HASHES == 0 { ScriptFailure::Missing } else { ScriptFailure::Forbidden };
-        way.map(|way| Self { way, failed }).ok_or(failure)
+
+        match (self.0, is_refused) {
+            (Try::Hash, false) => Ok(Self(Try::TextAfterMiss)),
+            (Try::Hash, true) => Ok(Self(Try::TextAfterRefusal)),
+            (Try::Text, _) => Ok(Self(Try::HashAfterRefusal)),
+            (Try::TextAfterMiss, _) | (Try::HashAfterRefusal, false) => Err(ScriptFailure::Missing),
+            (Try::TextAfterRefusal, _) | (Try::HashAfterRefusal, true) => {
+                Err(ScriptFailure::Forbidden)
+            }
+        }
     }
 
     /// Returns the way to begin with on a node where this call has succeeded.
     #[must_use]
     pub const fn remembered(self) -> Self {
-        // `EVAL` has cached the missing script, so its SHA works from now on.
-        let was_missing = self.way == SOURCE && self.failed & (1 << HASH | NO_HASHES) == 1 << HASH;
-        if was_missing { Self::HASH } else { Self { way: self.way, failed: 0 } }
-    }
-
-    /// Returns `true` if this calls the script of an earlier Redlatch release. That script is as
-    /// safe as the current one, but may return no [hints](crate::Hints).
-    #[must_use]
-    pub const fn is_released(self) -> bool {
-        self.way >= RELEASED
+        match self.0 {
+            // `EVAL` has cached a missing script, so its SHA works from now on.
+            Try::Hash | Try::HashAfterRefusal | Try::TextAfterMiss => Self::HASH,
+            Try::Text | Try::TextAfterRefusal => Self::TEXT,
+        }
     }
 
     /// Returns the call as a number, for an atomic or another language.
     #[doc(hidden)]
     #[must_use]
     pub const fn to_bits(self) -> u16 {
-        u16::from_le_bytes([self.way, self.failed])
+        self.0 as u16
     }
 
     /// Returns the call that [`to_bits`](Self::to_bits) stands for.
     #[doc(hidden)]
     #[must_use]
-    pub const fn from_bits(bits: u16) -> Self {
-        let [way, failed] = bits.to_le_bytes();
-        Self { way, failed }
-    }
-
-    /// Returns this call's way, adjusted to one that exists for `script`.
-    ///
-    /// The way may have been remembered from another script. Not every Redlatch release changed
-    /// every script, so scripts have different numbers of versions.
-    fn way_for(self, script: &Versions) -> u8 {
-        if self.is_released() && (script.released.is_empty() || self.way < first_released(script)) {
-            HASH
-        } else {
-            self.way.min(ways(script) - 1)
-        }
+    pub fn from_bits(bits: u16) -> Self {
+        let others = [Try::Text, Try::TextAfterMiss, Try::TextAfterRefusal, Try::HashAfterRefusal];
+        Self(others.into_iter().find(|it| *it as u16 == bits).unwrap_or(Try::Hash))
     }
 }
 
-const fn ways(script: &Versions) -> u8 {
-    first_released(script) + script.released.len() as u8
-}
-
-/// Returns the first way that calls an older version of `script`. It skips the Redlatch releases in
-/// which the script already had its current source.
-const fn first_released(script: &Versions) -> u8 {
-    RELEASED + script.unchanged_in
-}
-
-fn find(sha1: &[u8]) -> Option<&'static Versions> {
-    VERSIONS.iter().find(|script| script.current.sha1.as_bytes() == sha1)
+fn find(sha1: &[u8]) -> Option<&'static Script> {
+    REQUIRED_SCRIPTS.iter().map(|(_, script)| script).find(|it| it.sha1.as_bytes() == sha1)
 }
 
 /// Returns `true` if the node lacks the script.

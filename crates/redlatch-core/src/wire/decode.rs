@@ -128,8 +128,8 @@ impl Dialect {
                 (None, had_token != 0)
             }
             // Assume that the key may have had our token if the reply does not say. That applies to
-            // the scripts of earlier Redlatch releases, and to a rejected `SET NX`, which fails on
-            // our own token as on any other.
+            // a reply without hints, and to a rejected `SET NX`, which fails on our own token as on
+            // any other.
             (Op::Acquire { .. }, Array(&[Int(ACCEPTED), ..]) | Nil) => (None, true),
             (_, _) => (None, false),
         };
@@ -153,8 +153,7 @@ impl Dialect {
 }
 
 impl KeyState {
-    /// Decodes the reply to an [inspection](super::Wire::encode_inspect); `None` for any other
-    /// value.
+    /// Decodes the reply to an inspection; `None` for any other value.
     #[must_use]
     pub fn of(value: &Value<'_>) -> Option<Self> {
         match *value {

@@ -18,7 +18,7 @@ pub enum Diagnosis {
     NoInfo,
     /// Scripts may not call another command, or use a key.
     ScriptRefused,
-    /// The node lacks the scripts, and the user may not send them.
+    /// The node lacks a script, and the user may not send it.
     NoScripts,
     /// A managed service has suspended the database.
     Quota,
@@ -199,7 +199,9 @@ impl Diagnosis {
             Self::ScriptRefused => {
                 "allow the commands that docs/permissions.md lists; `ACL LOG` names a missing right"
             }
-            Self::NoScripts => "load the scripts after each start of the server",
+            Self::NoScripts => {
+                "load the scripts of each version in use, after each start of the server"
+            }
             Self::Quota => "raise the limit of the database, or wait until it is reset",
             Self::Cluster => "list the whole Redis Cluster as one node, with a cluster client",
             Self::CrossSlot => {

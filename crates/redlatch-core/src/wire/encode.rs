@@ -3,8 +3,8 @@
 use super::args::{self, Args, Writer};
 use super::{
     ACQUIRE, ACQUIRE_SEVERAL, Answer, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL,
-    INSPECT, INSPECT_SEVERAL, KeyState, Keys, MARKER, PEEK, QUARANTINE, RELEASE, RELEASE_SEVERAL,
-    SEAL, SEAL_SEVERAL, SHARED, Value, WireError,
+    INSPECT, INSPECT_SEVERAL, Keys, MARKER, PEEK, QUARANTINE, RELEASE, RELEASE_SEVERAL, SEAL,
+    SEAL_SEVERAL, SHARED, Value, WireError,
 };
 use crate::command::Op;
 use crate::lease::{Token, Ttl};
@@ -161,8 +161,7 @@ impl<'a> Wire<'a> {
                 let number = proposal.map_or(0, |proposal| proposal.fence().get());
                 // A repair (R22) rewrites a holder's token on a node that has lost it. A repair has
                 // no fence, so the argument for the fence's expiry is unused: send 0 there to flag
-                // the repair. The scripts of earlier Redlatch releases ignore the flag, and run the
-                // repair as an acquire.
+                // the repair.
                 let expiry_ms = (number / 1_000 + retention_ms).max(1);
                 let expiry_ms = if op.is_repair() { 0 } else { expiry_ms };
                 let guard_ms = restart_guard.map_or(0, Ttl::millis);
@@ -305,25 +304,8 @@ impl<'a> Wire<'a> {
         self.dialect.decode(op, value)
     }
 
-    /// Encodes a query for who holds the lock. In the plain dialect it is `PTTL`.
-    ///
-    /// # Errors
-    /// As [`Wire::encode`].
-    pub fn encode_inspect<'b>(
-        &self,
-        form: Form,
-        buffer: &'b mut [u8],
-    ) -> Result<Args<'b>, WireError>
-    where
-        'a: 'b,
-    {
-        let is_plain = matches!(self.dialect, Dialect::Plain { .. });
-        self.encode_read(!is_plain, true, form, buffer)
-    }
-
-    /// Like [`encode_inspect`](Self::encode_inspect), except in the plain dialect with
-    /// [`Compare::Script`]. Scripts are allowed there, so this sends the inspect script instead of
-    /// `PTTL`, and the reply includes the token.
+    /// Encodes a query for who holds the lock. In the plain dialect it is `PTTL`, except with
+    /// [`Compare::Script`]: scripts are allowed there, so the reply can include the token.
     ///
     /// The reply includes the fence only if `wants_fence` is set, so unfenced users need no ACL
     /// permission for the fence key.
@@ -340,16 +322,6 @@ impl<'a> Wire<'a> {
             Dialect::Scripts { .. } => (true, wants_fence),
             Dialect::Plain { compare } => (compare == Compare::Script, false),
         };
-        self.encode_read(has_scripts, wants_fence, Form::Sha1, buffer)
-    }
-
-    fn encode_read(
-        &self,
-        has_scripts: bool,
-        wants_fence: bool,
-        form: Form,
-        buffer: &'a mut [u8],
-    ) -> Result<Args<'a>, WireError> {
         let names = self.keys.names();
         args::write(buffer, |w| {
             if !has_scripts {
@@ -359,7 +331,7 @@ impl<'a> Wire<'a> {
             // so it must be possible to inspect it.
             let has_fence = wants_fence && self.keys.check_fence_keys().is_ok();
             let script = if names.len() == 1 { &INSPECT } else { &INSPECT_SEVERAL };
-            w.script(script, form, names, (FENCE, if has_fence { names } else { &[] }), 0);
+            w.script(script, Form::Sha1, names, (FENCE, if has_fence { names } else { &[] }), 0);
             w.number(names.len() as u64);
         })
     }
@@ -383,12 +355,6 @@ impl<'a> Wire<'a> {
             w.all(&[b"0", b"99"]);
         });
         args.map(Some)
-    }
-
-    /// As [`KeyState::of`].
-    #[must_use]
-    pub fn decode_inspect(&self, value: &Value<'_>) -> Option<KeyState> {
-        KeyState::of(value)
     }
 }
 

@@ -54,7 +54,7 @@ mod script;
 
 pub use args::Args;
 pub(crate) use call::contains;
-pub use call::{ScriptCall, ScriptFailure};
+pub use call::{MISSING_SCRIPT, ScriptCall, ScriptFailure};
 pub use decode::{Answer, KeyState, Value, node_time};
 pub use diagnosis::{Diagnosis, STALE_CONNECTION, is_denied, is_passing};
 pub use dialect::{Compare, Dialect};
@@ -63,8 +63,8 @@ pub use error::WireError;
 pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError, slot};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, BATCH, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT,
-    INSPECT_SEVERAL, LISTS, MARK, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, REPLACE,
-    SCRIPTS, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, Versions, all_scripts,
+    INSPECT_SEVERAL, LISTS, MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, REQUIRED_SCRIPTS, SEAL,
+    SEAL_SEVERAL, SHARED, Script, all_scripts,
 };
 
 /// The key in which the restart guard stores the node's last known `run_id`. The application's

@@ -25,14 +25,6 @@ macro_rules! script {
     }};
 }
 
-/// A script as an earlier Redlatch release shipped it. Nodes know it by its SHA, so its source must
-/// never change.
-macro_rules! released {
-    ($file:literal, $sha1:literal) => {
-        Script { text: include_str!(concat!("lua/released/", $file)), sha1: $sha1 }
-    };
-}
-
 // Several lines of the scripts work around server quirks:
 //
 // - `string.format('%.0f', …)`: when a script passes a round number to a command, Redis 7.2.4
@@ -91,7 +83,7 @@ pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a70
 /// Every command of a reader (R19).
 pub const SHARED: Script = script!("shared.lua", "fb717ae213b05b1d2acfbae385a0ccee7ef730c7");
 
-/// Replaces the value of a lock's key, either to revoke the lock or to mark its job as done.
+/// Replaces the value of a lock's key, to revoke the lock.
 #[doc(hidden)]
 pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af54eba3fea670");
 
@@ -111,110 +103,30 @@ pub const DECLARE_FRESH: Script =
 /// Reads the node lists that clients have registered, and registers one: see [`crate::lists`].
 pub const LISTS: Script = script!("lists.lua", "82d3cf7503a6afb967b8b934912a25b5b277f367");
 
-/// The legacy version of [`RELEASE`], from commit 45a02a2.
+/// The scripts that clients need, with their names. [`BATCH`] is optional, so it stays out of this
+/// table, and out of the bundles of edge workers.
 #[doc(hidden)]
-pub const RELEASE_45A02A2: Script =
-    released!("45a02a2/release.lua", "9772260308e329349600b825eae12d5cf077808d");
-
-/// [`BATCH`], and its released versions.
-pub(super) const BATCHES: [Script; 3] = [
-    BATCH,
-    released!("f9afa440/batch.lua", "12b6846db4ccc77447aff56e9ee8450f8c2f4422"),
-    released!("d5ddf26/batch.lua", "61b4ef292f6d1b523be1af0e3e0acec116695ff4"),
+pub static REQUIRED_SCRIPTS: &[(&str, Script)] = &[
+    ("acquire", ACQUIRE),
+    ("seal", SEAL),
+    ("extend", EXTEND),
+    ("release", RELEASE),
+    ("inspect", INSPECT),
+    ("acquire_several", ACQUIRE_SEVERAL),
+    ("seal_several", SEAL_SEVERAL),
+    ("extend_several", EXTEND_SEVERAL),
+    ("release_several", RELEASE_SEVERAL),
+    ("inspect_several", INSPECT_SEVERAL),
+    ("declare_fresh", DECLARE_FRESH),
+    ("peek", PEEK),
+    ("replace", REPLACE),
+    ("mark", MARK),
+    ("shared", SHARED),
+    ("lists", LISTS),
 ];
 
-/// The current version of a script, and its versions in earlier Redlatch releases. All of them take
-/// the same arguments.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
-pub struct Versions {
-    pub name: &'static str,
-    pub current: Script,
-    /// How many of the latest released script sets have this script unchanged. 0 means that it has
-    /// changed since the latest set.
-    pub unchanged_in: u8,
-    /// The SHAs of the other versions, newest first. Only the SHAs are listed, so that the bundles
-    /// of edge workers need not contain the sources.
-    pub released: &'static [&'static str],
+/// Returns every script of this version, for `SCRIPT LOAD`. Users who may not send scripts call
+/// them by their SHAs.
+pub fn all_scripts() -> impl Iterator<Item = Script> {
+    REQUIRED_SCRIPTS.iter().map(|(_, script)| *script).chain([BATCH])
 }
-
-macro_rules! versions {
-    ($($name:literal: $current:expr, $unchanged_in:literal => $($released:expr),*;)+) => {
-        #[doc(hidden)]
-        pub static VERSIONS: &[Versions] = &[$(Versions {
-            name: $name,
-            current: $current,
-            unchanged_in: $unchanged_in,
-            released: &[$($released.sha1),*],
-        }),+];
-
-        /// Every script that a client of any release calls, for `SCRIPT LOAD`. Users who may not
-        /// send scripts call them by their SHAs.
-        pub fn all_scripts() -> impl Iterator<Item = Script> {
-            // `BATCH` is optional, so it stays out of `VERSIONS` and the bundles of edge workers.
-            [$($current, $($released,)*)+].into_iter().chain(BATCHES)
-        }
-    };
-}
-
-versions! {
-    "acquire": ACQUIRE, 0
-        => released!("f9afa440/acquire.lua", "599d4f1261656936d14a8130890bb964cb672ff1"),
-           released!("d5ddf26/acquire.lua", "686fab4d5c3eb079220f21bd754903b2ce2d0c43"),
-           released!("45a02a2/acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0");
-    "seal": SEAL, 3
-        => released!("45a02a2/seal.lua", "ea093289f575a40b3e8e7edc98e8961c4516ebfb");
-    "extend": EXTEND, 3
-        => released!("45a02a2/extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
-    "release": RELEASE, 0
-        => released!("f9afa440/release.lua", "7b4f73e35844b1c401ccc46e6c7f1c150a769163"),
-           released!("d5ddf26/release.lua", "49cd042ee6e2c39a04b1b4ad388bb632bc52432c"),
-           released!("7a7df3d/release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c"),
-           RELEASE_45A02A2;
-    "inspect": INSPECT, 3
-        => released!("45a02a2/inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
-    "acquire_several": ACQUIRE_SEVERAL, 0
-        => released!("f9afa440/acquire_several.lua", "6127670b7fd67d57966239590309238e640f9f2f"),
-           released!("d5ddf26/acquire_several.lua", "7499c17c805e5e3ce90518d376c31a1dfaf22531"),
-           released!("45a02a2/acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6");
-    "seal_several": SEAL_SEVERAL, 3
-        => released!("45a02a2/seal_several.lua", "98ba4fe2a955efa21106194724bda62809c1ce10");
-    "extend_several": EXTEND_SEVERAL, 3
-        => released!("45a02a2/extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9");
-    "release_several": RELEASE_SEVERAL, 0
-        => released!("f9afa440/release_several.lua", "838d5993a14663900d69e210849ac4ade26288ca"),
-           released!("d5ddf26/release_several.lua", "e4e586dad0e67e0d73ea147baa344ab93768a974"),
-           released!("45a02a2/release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9");
-    "inspect_several": INSPECT_SEVERAL, 3
-        => released!("45a02a2/inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
-    "declare_fresh": DECLARE_FRESH, 2
-        => released!("d5ddf26/declare_fresh.lua", "4a0cf7a24d2e9dd14e82da68f156f0e764368399"),
-           released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
-    "peek": PEEK, 2
-        => released!("d5ddf26/peek.lua", "c6fa47ed36d3ae6b8f30fbaefbe9a4cdc6c6a11a");
-    "replace": REPLACE, 3 =>;
-    "mark": MARK, 2 =>;
-    "shared": SHARED, 0
-        => released!("f9afa440/shared.lua", "4af366ec1ed1b1b0fbaacd6faa017053bb351e7b"),
-           released!("04acbc6/shared.lua", "6382fa930fc32e6def254772b9b76543cfad437e"),
-           released!("d5ddf26/shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c868b810130"),
-           released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
-    "lists": LISTS, 3
-        => released!("7a7df3d/lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957");
-}
-
-/// The basic scripts of exclusive locks, without others such as `PEEK` and `BATCH`. See also
-/// [`all_scripts`].
-pub const SCRIPTS: [Script; 11] = [
-    ACQUIRE,
-    SEAL,
-    EXTEND,
-    RELEASE,
-    INSPECT,
-    ACQUIRE_SEVERAL,
-    SEAL_SEVERAL,
-    EXTEND_SEVERAL,
-    RELEASE_SEVERAL,
-    INSPECT_SEVERAL,
-    DECLARE_FRESH,
-];

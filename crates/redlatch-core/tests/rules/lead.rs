@@ -27,6 +27,6 @@ fn only_what_can_never_work_ends_a_candidacy() {
 #[test]
 fn a_quota_and_missing_scripts_are_no_reason_to_end() {
     assert!(is_suspension(b"ERR max daily request limit exceeded. Limit: 10000"));
-    assert!(is_suspension(b"has no scripts (run `redlatch load-scripts`): NOPERM"));
+    assert!(is_suspension(redlatch_core::wire::MISSING_SCRIPT.as_bytes()));
     assert!(!is_suspension(b"WRONGPASS invalid username-password pair"));
 }

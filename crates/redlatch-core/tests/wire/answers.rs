@@ -191,8 +191,7 @@ fn a_missing_script_is_to_be_sent() {
 #[test]
 fn an_inspection_tells_who_holds_what() {
     let token: &[u8] = b"000102030405060708090a0b0c0dfeff0000002a";
-    let scripts = wire(Dialect::SCRIPTS);
-    let look = |items: &[Value<'_>]| scripts.decode_inspect(&Array(items)).unwrap();
+    let look = |items: &[Value<'_>]| KeyState::of(&Array(items)).unwrap();
     let held = look(&[Bytes(token), Int(900), Int(5)]);
     assert_eq!(held.remaining, Some(Duration::from_millis(900)));
     assert_eq!(held.fence, Fence::new(5));
@@ -202,14 +201,12 @@ fn an_inspection_tells_who_holds_what() {
     let free = KeyState { holder: None, remaining: None, fence: Fence::new(5) };
     assert_eq!(look(&[Nil, Int(0), Int(5)]), free);
 
-    let plain = wire(Dialect::Plain { compare: Compare::Script });
-    let look = |left| plain.decode_inspect(&Int(left)).unwrap();
+    let look = |left| KeyState::of(&Int(left)).unwrap();
     assert_eq!(look(-2).holder, None);
     assert!(look(-1).holder.is_some());
     assert_eq!(look(70).remaining, Some(Duration::from_millis(70)));
     for value in [Nil, Bytes(b"OK"), Error(b"ERR"), Array(&[]), Array(&[Int(1), Int(2), Int(3)])] {
-        assert_eq!(scripts.decode_inspect(&value), None, "{value:?}");
-        assert_eq!(plain.decode_inspect(&value), None, "{value:?}");
+        assert_eq!(KeyState::of(&value), None, "{value:?}");
     }
 }
 
@@ -217,14 +214,13 @@ fn an_inspection_tells_who_holds_what() {
 /// should have different fingerprints.
 #[test]
 fn tokens_that_differ_in_one_digit_are_told_apart() {
-    let scripts = wire(Dialect::SCRIPTS);
     let mut holders = std::collections::BTreeSet::new();
     for place in 0..40 {
         for digit in b"123456789abcdef" {
             let mut token = [b'0'; 40];
             token[place] = *digit;
             let items = [Bytes(&token), Int(1), Int(0)];
-            let seen = scripts.decode_inspect(&Array(&items)).unwrap();
+            let seen = KeyState::of(&Array(&items)).unwrap();
             assert!(holders.insert(seen.holder), "{digit} at {place} looks like another token");
         }
     }

@@ -2,8 +2,8 @@
 
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL, Form,
-    INSPECT, INSPECT_SEVERAL, Keys, PEEK, RELEASE, RELEASE_SEVERAL, SCRIPTS, SEAL, SEAL_SEVERAL,
-    Script, Value, Wire, WireError, all_scripts, encode_declare_fresh,
+    INSPECT, INSPECT_SEVERAL, Keys, PEEK, RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, Script,
+    Value, Wire, WireError, all_scripts, encode_declare_fresh,
 };
 use redlatch_core::{
     Config, Fence, Instant, Lock, Op, Proposal, QueuePosition, Quorum, Token, Ttl, Waiting,
@@ -84,8 +84,9 @@ fn has_fixed_keys(script: &Script) -> bool {
 
 #[test]
 fn scripts_for_one_key_name_it_literally() {
-    let (one, several) = SCRIPTS[..10].split_at(5);
-    assert!(one.iter().chain([&redlatch_core::wire::SHARED]).all(has_fixed_keys));
+    let one = [ACQUIRE, SEAL, EXTEND, RELEASE, INSPECT, redlatch_core::wire::SHARED];
+    let several = [ACQUIRE_SEVERAL, SEAL_SEVERAL, EXTEND_SEVERAL, RELEASE_SEVERAL, INSPECT_SEVERAL];
+    assert!(one.iter().all(has_fixed_keys));
     assert!(!several.iter().any(has_fixed_keys), "they cannot");
 }
 
@@ -249,16 +250,16 @@ fn debug_shows_no_token() {
 fn inspecting_reads_every_key_and_its_fence() {
     let mut buffer = [0; 256];
     let one = wire(&[b"r"], Dialect::SCRIPTS);
-    let args = one.encode_inspect(Form::Sha1, &mut buffer).unwrap();
+    let args = one.encode_look(true, &mut buffer).unwrap();
     assert_eq!(text(args.as_slice()), "EVALSHA INSPECT 2 r redlatch:fence:{r} 1");
     let two = wire(&[b"{o}:a", b"{o}:b"], GUARDED);
-    let args = two.encode_inspect(Form::Text, &mut buffer).unwrap();
+    let args = two.encode_look(true, &mut buffer).unwrap();
     assert_eq!(
         text(args.as_slice()),
-        "EVAL INSPECT_SEVERAL 4 {o}:a {o}:b redlatch:fence:{o}:a redlatch:fence:{o}:b 2"
+        "EVALSHA INSPECT_SEVERAL 4 {o}:a {o}:b redlatch:fence:{o}:a redlatch:fence:{o}:b 2"
     );
     let plain = wire(&[b"r"], Dialect::Plain { compare: Compare::Delex });
-    let args = plain.encode_inspect(Form::Sha1, &mut buffer).unwrap();
+    let args = plain.encode_look(true, &mut buffer).unwrap();
     assert_eq!(text(args.as_slice()), "PTTL r");
 }
 
@@ -313,7 +314,7 @@ fn a_buffer_that_is_too_small_is_an_error_at_every_length() {
             assert!(!outcomes[Token::HEX_LEN - 1], "{op:?}: not even a token fits");
         }
         let mut enough = vec![0; wire.buffer_len()];
-        assert!(wire.encode_inspect(Form::Sha1, &mut enough).is_ok());
+        assert!(wire.encode_look(true, &mut enough).is_ok());
     }
     assert!(WireError::BufferTooSmall.to_string().contains("buffer_len"));
 }

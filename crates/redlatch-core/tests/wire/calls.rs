@@ -1,13 +1,9 @@
-//! The fallbacks for calling a script on a node that lacks it, or whose ACL forbids sending it.
+//! The fallback for calling a script on a node that lacks it, or whose ACL forbids sending it.
 
-use redlatch_core::wire::{
-    ACQUIRE, EXTEND, RELEASE, RELEASE_45A02A2, Script, ScriptCall, ScriptFailure, all_scripts,
-};
+use redlatch_core::wire::{RELEASE, Script, ScriptCall, ScriptFailure};
 
 const NO_SCRIPT: &[u8] = b"NOSCRIPT No matching script. Please use EVAL.";
 const FORBIDDEN: &[u8] = b"NOPERM this user has no permissions to run the command";
-const RELEASE_7A7DF3D: &str = "e11b0eb45f741b18c08949e094c43445cf590c5c";
-const RELEASE_D5DDF26: &str = "49cd042ee6e2c39a04b1b4ad388bb632bc52432c";
 const BOTH: &[&str] = &["EVAL", "EVALSHA"];
 
 /// Calls `script` on a simulated node, whose ACL allows only the given commands and whose cache has
@@ -25,7 +21,8 @@ fn run(
             ["EVALSHA", hash] if !loaded.contains(&hash) => NO_SCRIPT,
             [_, _] => return Ok((call, tries)),
         };
-        call = call.after(sha1, error)?;
+        // Drivers keep a call as a number.
+        call = ScriptCall::from_bits(call.after(sha1, error)?.to_bits());
     }
     panic!("the ways never end");
 }
@@ -33,40 +30,18 @@ fn run(
 #[test]
 fn a_call_finds_the_way_that_a_node_allows_and_remembers_it() {
     let (hash, text) = (["EVALSHA", RELEASE.sha1], ["EVAL", RELEASE.text]);
-    let (later, earlier) = (RELEASE_7A7DF3D, RELEASE_45A02A2.sha1);
     for (first, allowed, loaded, tries, next) in [
         (ScriptCall::HASH, BOTH, &[RELEASE.sha1][..], 1, hash),
         // After one `EVAL` the node has cached the script, so the next call uses `EVALSHA` again.
         (ScriptCall::HASH, BOTH, &[], 2, hash),
         (ScriptCall::HASH, &["EVAL"], &[], 2, text),
-        (ScriptCall::HASH, &["EVALSHA"], &[earlier, later], 5, ["EVALSHA", later]),
-        (ScriptCall::HASH, &["EVALSHA"], &[earlier], 6, ["EVALSHA", earlier]),
         (ScriptCall::TEXT, BOTH, &[], 1, text),
         (ScriptCall::TEXT, &["EVALSHA"], &[RELEASE.sha1], 2, hash),
     ] {
         let (call, needed) = run(first, RELEASE, allowed, loaded).expect("a way");
         let head = call.remembered().head(RELEASE.sha1.as_bytes());
         assert_eq!((needed, head), (tries, Some(next)), "{allowed:?}, {loaded:?}");
-        assert_eq!(call.is_released(), next != hash && next != text, "{allowed:?}, {loaded:?}");
     }
-}
-
-#[test]
-fn a_remembered_way_serves_other_scripts_and_gives_way_when_the_node_changes() {
-    let (call, _) = run(ScriptCall::HASH, RELEASE, &["EVALSHA"], &[RELEASE_45A02A2.sha1]).unwrap();
-    let released: Vec<_> =
-        all_scripts().map(|it| it.sha1).filter(|it| *it != ACQUIRE.sha1).collect();
-    for (loaded, is_released) in [(&released[..], true), (&[ACQUIRE.sha1], false)] {
-        let (call, _) = run(call.remembered(), ACQUIRE, &["EVALSHA"], loaded).expect("a way");
-        assert_eq!(call.is_released(), is_released);
-    }
-}
-
-#[test]
-fn a_script_that_the_loaded_release_has_unchanged_keeps_its_hints() {
-    let (call, tries) = run(ScriptCall::HASH, RELEASE, &["EVALSHA"], &[RELEASE_D5DDF26]).unwrap();
-    let head = call.remembered().head(EXTEND.sha1.as_bytes());
-    assert_eq!((tries, head), (4, Some(["EVALSHA", EXTEND.sha1])));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 // Lists of nodes, servers that are listed twice, and users who may not send scripts.
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync, readdirSync } from "node:fs";
 import { connect } from "node:net";
 import { Duplex } from "node:stream";
 import { after, before, beforeEach, test } from "node:test";
@@ -11,7 +10,7 @@ import { RESP_TYPES, createClient, createCluster } from "redis";
 import { Redlatch, bunRedis, glide, ioredis, nodeRedis, resp, upstash } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { freed, startFleet, taken } from "../../../../tests/kit/fleet.js";
-import { CLI, fromRoot } from "../../../../tests/kit/paths.js";
+import { CLI } from "../../../../tests/kit/paths.js";
 import { run, until } from "../../../../tests/kit/processes.js";
 import { useVirtualTime } from "../../../../tests/kit/time.js";
 import "./installed.js";
@@ -210,21 +209,14 @@ test("independent servers are not refused behind one proxy, or one that repeats 
     for (const [index, nodes] of [proxied, repeated, anonymous].entries()) await new Redlatch(nodes).acquire(`job${index}`, 60_000, patience);
 });
 
-const released = fromRoot("crates/redlatch-core/src/wire/lua/released");
-for (const releases of [["today"], ["45a02a2"], ["45a02a2", "7a7df3d"], []]) {
-    const outcome = releases.length > 0 ? `locks with the scripts of ${releases.at(-1)}` : "is told to load the scripts";
-    test(`a user without the right to EVAL ${outcome}`, async () => {
-        const textOf = (release, name) => [name, readFileSync(`${released}/${release}/${name}`, "utf8")];
-        const texts = new Map(releases.filter((release) => release !== "today").flatMap((release) => readdirSync(`${released}/${release}`).map((name) => textOf(release, name))));
-        for (const node of [0, 1, 2]) {
-            await redis(node).script("FLUSH");
-            for (const text of texts.values()) await redis(node).script("LOAD", text);
-        }
-        if (releases[0] === "today") assert.equal((await command([0, 1, 2], "load-scripts")).code, 0);
+for (const isLoaded of [true, false]) {
+    test(`a user without the right to EVAL ${isLoaded ? "locks with loaded scripts" : "is told to load the scripts"}`, async () => {
+        for (const node of [0, 1, 2]) await redis(node).script("FLUSH");
+        if (isLoaded) assert.equal((await command([0, 1, 2], "load-scripts")).code, 0);
         for (const node of [0, 1, 2]) await redis(node).acl("SETUSER", "default", "-eval");
         for (const kind of Object.keys(kinds)) {
             const acquire = async (nodes) => new Redlatch(await nodesOf(kind, nodes)).acquire(`${kind} ${nodes}`, 60_000, { ...patience, wait: 600_000 });
-            if (releases.length === 0) {
+            if (!isLoaded) {
                 await assert.rejects(acquire([0, 1, 2]), /run `redlatch load-scripts`/, kind);
                 continue;
             }
@@ -232,7 +224,7 @@ for (const releases of [["today"], ["45a02a2"], ["45a02a2", "7a7df3d"], []]) {
             await lock.extend();
             await lock.release();
         }
-        if (releases.length === 0) return;
+        if (!isLoaded) return;
         await new Redlock([0, 1, 2].map(redis)).using(["job"], 60_000, () => {});
         const twice = [ioredis(redis(0), "a"), { ...ioredis(redis(0), "b"), address: "alias:1" }, ioredis(redis(1))];
         await assert.rejects(new Redlatch(twice).acquire("twice", 60_000, patience), /a is the same server as b/);

@@ -4,9 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::Instant;
-use redlatch_core::settings::{ASK_TIMEOUT, SCRIPT_RECHECK};
-use redlatch_core::wire::{MARK, ScriptCall, ScriptFailure};
+use redlatch_core::wire::{MARK, MISSING_SCRIPT, ScriptCall, ScriptFailure};
 
 use crate::nodes::{AnyNode, Node, NodeError, Purpose, Value};
 
@@ -17,8 +15,6 @@ pub(super) struct Peer {
     node: Box<dyn AnyNode>,
     /// The way of calling scripts that last succeeded.
     script_call: Cell<ScriptCall>,
-    /// When to probe again for the current scripts, if the node lacks them.
-    recheck_at: Cell<Option<Instant>>,
     /// Whether the node seems to be down. Set when both a command and its replay lose their
     /// connection, and cleared by the node's next reply. Commands are not replayed while this is
     /// set.
@@ -36,7 +32,6 @@ impl Peer {
             name: node.name().unwrap_or_else(|| format!("node {}", index + 1)).into(),
             address: node.address().unwrap_or_default(),
             script_call: Cell::new(script_call),
-            recheck_at: Cell::new(None),
             is_down: Cell::new(false),
             node: Box::new(node),
         }
@@ -46,30 +41,7 @@ impl Peer {
         self.node.explain_wait(timeout)
     }
 
-    /// If the node runs the scripts of an earlier release, periodically checks whether an operator
-    /// has loaded the current scripts.
-    pub(super) async fn recheck_scripts(&self, now: Instant) {
-        let call = self.script_call.get();
-        let due = self.recheck_at.get();
-        if !call.is_released() || due.is_some_and(|at| now < at) {
-            return;
-        }
-
-        self.recheck_at.set(Some(now.saturating_add(SCRIPT_RECHECK)));
-        // Don't probe the first time (`due` is `None`): a command has just shown that the current
-        // scripts are missing.
-        if due.is_some()
-            && let Err(error) = self
-                .node
-                .send(Purpose::Other, ScriptCall::PROBE.map(Vec::from).into(), ASK_TIMEOUT)
-                .await
-        {
-            self.script_call.set(call.after_probe(error.to_string().as_bytes()));
-        }
-    }
-
-    /// Sends a command. If it is an `EVALSHA` that the node refuses, tries the other ways to call
-    /// the script, such as `EVAL`.
+    /// Sends a command. If it is an `EVALSHA` that the node refuses, tries `EVAL`.
     pub(super) async fn send(
         &self,
         command: Vec<Vec<u8>>,
@@ -160,7 +132,7 @@ impl Peer {
             call = match call.after(sha1, error.to_string().as_bytes()) {
                 Ok(next) => next,
                 Err(ScriptFailure::Missing) => {
-                    let text = format!("has no scripts (run `redlatch load-scripts`): {error}");
+                    let text = format!("{MISSING_SCRIPT}: {error}");
                     return Err(NodeError::new(text).denied());
                 }
                 Err(ScriptFailure::Forbidden | ScriptFailure::Other) => return Err(error),

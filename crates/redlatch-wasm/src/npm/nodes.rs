@@ -97,17 +97,6 @@ impl Core {
         }
     }
 
-    /// As [`ScriptCall::after_probe`].
-    pub fn script_after_probe(&self, call: u16, error: &[u8]) -> u16 {
-        ScriptCall::from_bits(call).after_probe(error).to_bits()
-    }
-
-    /// Returns `true` if `call` uses the script of an earlier release: see
-    /// [`ScriptCall::is_released`].
-    pub fn script_is_released(&self, call: u16) -> bool {
-        ScriptCall::from_bits(call).is_released()
-    }
-
     /// As [`ScriptCall::remembered`].
     pub fn script_remembered(&self, call: u16) -> u16 {
         ScriptCall::from_bits(call).remembered().to_bits()

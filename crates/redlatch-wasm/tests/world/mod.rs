@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use redlatch_core::Token;
-use redlatch_node::{Key, Value as Reply, no_listener};
+use redlatch_node::{Value as Reply, no_listener};
 use redlatch_wasm::{Builder, Node, NodeError, Redlatch, Runtime, Task, Value};
 
 #[path = "../../../../tests/simulation/seed.rs"]
@@ -196,7 +196,7 @@ impl World {
         let now = (START + time).as_millis() as u64;
         let mut node = self.nodes[index].borrow_mut();
         match *args {
-            // Commands outside the lock protocol: client names, and revocation.
+            // Commands outside the lock protocol: client names.
             [b"SET", key, text, b"EX", _] => {
                 self.texts.borrow_mut().insert(key.to_vec(), text.to_vec());
                 Reply::Status("OK")
@@ -204,14 +204,6 @@ impl World {
             [b"GET", key] => {
                 self.texts.borrow().get(key).map_or(Reply::Nil, |text| Reply::Bytes(text.clone()))
             }
-            [b"SET", key, token, b"XX", b"KEEPTTL"] => match node.key(now, key) {
-                Some(held) => {
-                    let token = Token::from_hex(token).expect("a token");
-                    node.set_key(key, Some(Key { token, ..held }));
-                    Reply::Status("OK")
-                }
-                None => Reply::Nil,
-            },
             _ => node.execute(now, args, &mut no_listener),
         }
     }

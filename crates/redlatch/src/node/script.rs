@@ -1,12 +1,11 @@
-//! Runs a script on a node that may not have it loaded. [`ScriptCall`] defines the fallbacks.
+//! Runs a script on a node that may not have it loaded. [`ScriptCall`] defines the fallback.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use redlatch_core::Instant;
-use redlatch_core::settings::SCRIPT_RECHECK;
-use redlatch_core::wire::{ScriptCall, ScriptFailure, VERSIONS};
+use redlatch_core::wire::{MISSING_SCRIPT, REQUIRED_SCRIPTS, ScriptCall, ScriptFailure};
 
 use super::{Connection, Node, NodeError, NodeErrorKind};
 use crate::clock;
@@ -14,7 +13,7 @@ use crate::diagnostic::Problem;
 use crate::sync::lock;
 
 /// Sends `command`, an `EVALSHA`. If the node lacks the script or forbids the command, retries with
-/// the fallbacks of [`ScriptCall`].
+/// the script's source.
 pub(crate) async fn run_script(
     node: &Arc<Node>,
     connection: &Connection,
@@ -24,7 +23,7 @@ pub(crate) async fn run_script(
     loop {
         match node.send(connection, call.adapt(command.clone())).await {
             Ok(reply) => {
-                call.worked(node, || Ok(command));
+                call.worked(node);
                 return Ok(reply);
             }
             Err(error) => call.failed(&command, error.into())?,
@@ -73,6 +72,7 @@ impl ScriptAttempt {
     /// command sends the source, and the others resend their SHA behind it.
     pub(crate) fn failed_on(
         &mut self,
+        node: &Node,
         connection: &Connection,
         sent: Instant,
         command: &redis::Cmd,
@@ -82,6 +82,14 @@ impl ScriptAttempt {
         if may_follow && !connection.claim_source(sha1(&args(command)), sent) {
             self.has_followed = true;
             return Ok(());
+        }
+
+        // Also report a missing script as a diagnostic, because no caller sees the error of a
+        // background release.
+        let args = args(command);
+        if self.way.after(sha1(&args), error.text.as_bytes()) == Err(ScriptFailure::Missing) {
+            let missing = REQUIRED_SCRIPTS.iter().filter(|it| it.1.sha1.as_bytes() == sha1(&args));
+            node.report(Problem::MissingScripts { scripts: missing.map(|it| it.0).collect() });
         }
         self.failed(command, error)
     }
@@ -108,7 +116,7 @@ impl ScriptAttempt {
                 self.refusal = Some(error);
             }
             Err(ScriptFailure::Missing) => {
-                return Err(error.explained("has no scripts (run `redlatch load-scripts`)"));
+                return Err(error.explained(MISSING_SCRIPT));
             }
             Err(ScriptFailure::Forbidden | ScriptFailure::Other) => return Err(error),
         }
@@ -117,46 +125,11 @@ impl ScriptAttempt {
 
     /// Remembers the way of calling the script that worked, so that the node's next commands take
     /// one round trip.
-    pub(crate) fn worked(
-        &self,
-        node: &Node,
-        command: impl FnOnce() -> Result<redis::Cmd, NodeError>,
-    ) {
-        if self.way.is_released() {
-            recheck_scripts(node, self.way.remembered());
-        }
-        if self.refusal.is_none() {
-            return;
-        }
-
-        node.script_call.store(self.way.remembered().to_bits(), Ordering::Relaxed);
-        if self.way.is_released()
-            && let Ok(command) = command()
-        {
-            let args = args(&command);
-            let lacking = VERSIONS.iter().filter(|it| it.current.sha1.as_bytes() == sha1(&args));
-            node.report(Problem::MissingScripts { scripts: lacking.map(|it| it.name).collect() });
+    pub(crate) fn worked(&self, node: &Node) {
+        if self.refusal.is_some() {
+            node.script_call.store(self.way.remembered().to_bits(), Ordering::Relaxed);
         }
     }
-}
-
-/// Checks in the background, at most once per `SCRIPT_RECHECK`, whether an operator has loaded the
-/// current scripts. If so, the node stops using the scripts of an older release.
-fn recheck_scripts(node: &Node, way: ScriptCall) {
-    let now = clock::now();
-    let next = |at| (now.as_nanos() >= at).then(|| now.saturating_add(SCRIPT_RECHECK).as_nanos());
-    let due = node.recheck_scripts_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
-    // Skip the first check, for which `recheck_scripts_at` was still 0: the caller has just seen
-    // that the scripts are missing.
-    let (Ok(1..), Some(connection)) = (due, node.connection_if_up()) else { return };
-
-    let script_call = node.script_call.clone();
-    tokio::spawn(clock::timeout(node.query_timeout(), async move {
-        let probe = redis::Cmd::new().arg(&ScriptCall::PROBE).clone();
-        if let Some(error) = connection.error_of(probe).await {
-            script_call.store(way.after_probe(error.text.as_bytes()).to_bits(), Ordering::Relaxed);
-        }
-    }));
 }
 
 pub(crate) fn args(command: &redis::Cmd) -> Vec<&[u8]> {
@@ -186,9 +159,9 @@ impl Connection {
         is_needed
     }
 
-    /// Fails if the server runs no version of our scripts for this user. Writes nothing.
+    /// Fails if this user cannot run the script that releases a lock. Writes nothing.
     pub(crate) async fn check_scripts(&self) -> Result<(), NodeError> {
-        let sha1 = redlatch_core::wire::EXTEND.sha1;
+        let sha1 = redlatch_core::wire::RELEASE.sha1;
         let mut call = ScriptAttempt { way: ScriptCall::HASH, refusal: None, has_followed: false };
         let command = without_keys("EVALSHA", sha1);
 
@@ -205,7 +178,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the names of the current scripts that the server lacks. Returns an empty list if the
+    /// Returns the names of the scripts that the server lacks. Returns an empty list if the
     /// user may run `EVAL`, because the client can then send the scripts itself.
     pub(crate) async fn missing_scripts(&self) -> Vec<&'static str> {
         let refusal = self.error_of(without_keys("EVAL", "return 1")).await;
@@ -216,11 +189,11 @@ impl Connection {
         // Call each script to see if it is loaded. `SCRIPT EXISTS` is no option: a user who may not
         // run `EVAL` may not run that command either.
         let calls =
-            VERSIONS.iter().map(|it| self.error_of(without_keys("EVALSHA", it.current.sha1)));
+            REQUIRED_SCRIPTS.iter().map(|(_, it)| self.error_of(without_keys("EVALSHA", it.sha1)));
         let is_missing = |error: &NodeError| error.text.starts_with("NOSCRIPT");
-        let scripts = VERSIONS.iter().zip(join_all(calls).await);
+        let scripts = REQUIRED_SCRIPTS.iter().zip(join_all(calls).await);
         let missing = scripts.filter(|(_, error)| error.as_ref().is_some_and(is_missing));
-        missing.map(|(it, _)| it.name).collect()
+        missing.map(|((name, _), _)| *name).collect()
     }
 
     async fn error_of(&self, command: redis::Cmd) -> Option<NodeError> {

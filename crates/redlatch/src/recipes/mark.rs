@@ -10,18 +10,17 @@ use futures_util::stream::FuturesUnordered;
 use redlatch_core::inspection::Replacement;
 use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking};
 use redlatch_core::recipes::once;
-use redlatch_core::wire::{EXTEND, MARK, Script};
+use redlatch_core::wire::MARK;
 use redlatch_core::{Instant, Loss, NodeId, Token};
 use redlatch_types::Error;
 
-use super::revoke;
 use crate::client::{Inner, Redlatch};
 use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem};
 use crate::engine::LockContext;
 use crate::guard::Guard;
 use crate::inspect::query;
-use crate::node::{Connection, Node, NodeError, NodeErrorKind, resp, run_script};
+use crate::node::{Connection, Node, NodeError, resp, run_script};
 use crate::recorder::End;
 
 impl Redlatch {
@@ -194,36 +193,17 @@ async fn store(
     ttl_ms: u64,
 ) -> Result<bool, NodeError> {
     let name = key.resources.names().next().unwrap_or_default();
-    let run = |script: Script| {
-        query(node, move |connection: Connection| async move {
-            if !key.dialect.has_scripts(connection.compare) {
-                return store_plain(node, &connection, name, token, ttl_ms).await;
-            }
+    query(node, move |connection: Connection| async move {
+        if !key.dialect.has_scripts(connection.compare) {
+            return store_plain(node, &connection, name, token, ttl_ms).await;
+        }
 
-            let mut command = redis::cmd("EVALSHA");
-            command.arg(script.sha1).arg(1).arg(name).arg(&token.to_hex()[..]).arg(ttl_ms);
-            let reply = run_script(node, &connection, command).await?;
-            Ok(resp::with_value(&reply, Replacement::is_accepted))
-        })
-    };
-
-    match run(MARK).await {
-        // The node lacks `MARK`, and the Redis user may not send scripts. Fall back to separate
-        // steps: extend the key, replace its token with the marker, and set its ttl.
-        Err(error) if error.kind == NodeErrorKind::Forbidden => run(EXTEND).await?,
-        result => return result,
-    };
-
-    let done = Replacement::done(token);
-    let is_stored =
-        query(node, |connection| revoke::replace_key(node, connection, key, done)).await?;
-    if is_stored {
-        // Set the marker's ttl explicitly. The marker has inherited the ttl of the lock's key,
-        // which may be longer than `keep`, and `EXTEND` above never shortens a ttl.
-        let expire = &redis::cmd("PEXPIRE").arg(name).arg(ttl_ms).clone();
-        drop(query(node, |it| async move { Ok(node.send(&it, expire.clone()).await?) }).await);
-    }
-    Ok(is_stored)
+        let mut command = redis::cmd("EVALSHA");
+        command.arg(MARK.sha1).arg(1).arg(name).arg(&token.to_hex()[..]).arg(ttl_ms);
+        let reply = run_script(node, &connection, command).await?;
+        Ok(resp::with_value(&reply, Replacement::is_accepted))
+    })
+    .await
 }
 
 async fn store_plain(

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch_core::inspection::{Content, Replacement, Sighting};
-use redlatch_core::wire::Compare;
 use redlatch_types::{Error, Found, Resources, Vote, Votes};
 
 use crate::client::Redlatch;
 use crate::engine::LockContext;
 use crate::lease::LeaseParts;
-use crate::node::{Connection, Node, NodeError, NodeErrorKind, resp, run_script};
+use crate::node::{Connection, Node, NodeError, resp, run_script};
 use crate::{clock, inspect};
 
 /// The ttl of the lease that `revoke_now` builds in order to release the lock. It only has to
@@ -187,7 +186,7 @@ async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], replacement: Repla
     vote
 }
 
-pub(crate) async fn replace_key(
+async fn replace_key(
     node: &Arc<Node>,
     connection: Connection,
     key: &LockContext,
@@ -196,14 +195,11 @@ pub(crate) async fn replace_key(
     let name = key.resources.names().next().unwrap_or_default();
     if key.dialect.has_scripts(connection.compare) {
         let script = replacement.encode(name, |args| redis::Cmd::new().arg(args).clone());
-        match run_script(node, &connection, script).await {
-            // Fall back to plain commands below: the node lacks this script, and the Redis user may
-            // not send scripts.
-            Err(error) if error.kind == NodeErrorKind::Forbidden => {}
-            reply => return Ok(resp::with_value(&reply?, Replacement::is_accepted)),
-        }
+        let reply = run_script(node, &connection, script).await?;
+        return Ok(resp::with_value(&reply, Replacement::is_accepted));
     }
 
+    // The plain dialect without scripts: read the key, and then replace what was read.
     let reply = inspect::read_key(key, node, &connection, false).await?;
     if !replacement.applies_to(&inspect::sighting(&reply)?) {
         return Ok(false);
@@ -211,11 +207,10 @@ pub(crate) async fn replace_key(
 
     let mut command = redis::cmd("SET");
     command.arg(name).arg(&replacement.token.to_hex()[..]);
-    match (connection.compare, reply.as_sequence()) {
-        (Compare::Delex | Compare::Delifeq, Some([redis::Value::BulkString(seen), ..])) => {
-            command.arg("IFEQ").arg(seen)
-        }
-        (_, _) => command.arg("XX"),
+    match reply.as_sequence() {
+        Some([redis::Value::BulkString(seen), ..]) => command.arg("IFEQ").arg(seen),
+        // The user may read only the key's ttl.
+        Some(_) | None => command.arg("XX"),
     };
     command.arg("KEEPTTL");
     Ok(node.send(&connection, command).await? != redis::Value::Nil)

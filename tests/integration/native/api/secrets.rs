@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use redlatch::LeaseParts;
 use redlatch_core::Token;
-use redlatch_core::wire::SCRIPTS;
+use redlatch_core::wire::all_scripts;
 use redlatch_tests::{Cluster, new_client};
 
 use crate::support::{PASSWORD, builder, client, hex, holder, no_quorum, options};
@@ -38,8 +38,7 @@ impl Output {
     /// Checks that nothing looks like a token, which also finds tokens unknown to the test.
     #[track_caller]
     fn assert_has_no_token(&self) {
-        let text =
-            SCRIPTS.iter().fold(self.0.clone(), |text, script| text.replace(script.sha1, ""));
+        let text = all_scripts().fold(self.0.clone(), |text, script| text.replace(script.sha1, ""));
         let mut digits = 0;
         for c in text.chars() {
             digits = if c.is_ascii_hexdigit() { digits + 1 } else { 0 };

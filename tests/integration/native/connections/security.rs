@@ -210,7 +210,11 @@ async fn an_acquire_ends_at_once_when_access_is_denied() {
     let cases: [(_, &[&str], _); 3] = [
         (stranger, &[], "WRONGPASS"),
         (as_locker(&server), &["~*", "+get"], "NOPERM"),
-        (as_locker(&server), &["~*", "+evalsha"], "has no scripts (run `redlatch load-scripts`)"),
+        (
+            as_locker(&server),
+            &["~*", "+evalsha"],
+            "has no scripts of this version (run `redlatch load-scripts`)",
+        ),
     ];
     for (builder, rights, reason) in cases {
         grant(&server, rights);
@@ -405,29 +409,34 @@ fn an_address_that_does_not_work_is_told_without_its_password() {
 }
 
 #[tokio::test]
-async fn the_scripts_that_a_release_has_loaded_are_enough_and_the_doctor_names_the_others() {
-    use redlatch_core::wire::{VERSIONS, all_scripts};
-    for release in [0, 1, 2] {
-        let server = RedisServer::start();
-        let hashes =
-            VERSIONS.iter().filter_map(|it| it.released.get(release).or(it.released.last()));
-        let hashes: Vec<_> = hashes.collect();
-        for script in all_scripts().filter(|script| hashes.contains(&&script.sha1)) {
-            server.command(&["SCRIPT", "LOAD", script.text]);
-        }
-        grant(&server, &[SCRIPTS, &["-eval", "~redlatch-doctor-*", "~redlatch:*"]].concat());
-        let redlatch = as_locker(&server).build().expect("a client");
-        round_trip(&redlatch, "job:1").await.expect("a lock");
+async fn a_script_that_a_node_lacks_is_named_until_it_is_loaded() {
+    use redlatch::Problem;
+    use redlatch_core::wire::{MARK, RELEASE, all_scripts};
 
-        let missing = async || {
-            let report = redlatch.check_health(endless()).await.expect("a report");
-            assert!(report.diagnostics.iter().all(|it| it.problem.kind() != "scripts_forbidden"));
-            report.diagnostics.into_iter().find(|it| it.problem.kind() == "missing_scripts")
-        };
-        let diagnostic = missing().await.expect("a diagnostic");
-        assert!(VERSIONS.iter().all(|it| diagnostic.to_string().contains(it.name)), "{diagnostic}");
-        assert!(diagnostic.problem.hint().contains("load-scripts"));
-        load_scripts(&server);
-        assert_eq!(missing().await, None);
+    let server = RedisServer::start();
+    for script in all_scripts().filter(|script| ![RELEASE, MARK].contains(script)) {
+        server.command(&["SCRIPT", "LOAD", script.text]);
     }
+    grant(&server, &[SCRIPTS, &["-eval", "~redlatch-doctor-*", "~redlatch:*"]].concat());
+    let (sender, mut reported) = tokio::sync::mpsc::unbounded_channel();
+    let builder = as_locker(&server).on_diagnostic(move |it| drop(sender.send(it.clone())));
+    let redlatch = builder.build().expect("a client");
+
+    // No caller sees the error of this release.
+    drop(redlatch.acquire("job:1", endless()).await.expect("a lock"));
+    let release = Problem::MissingScripts { scripts: vec!["release"] };
+    while reported.recv().await.expect("a diagnostic").problem != release {}
+
+    let missing = async || {
+        let report = redlatch.check_health(endless()).await.expect("a report");
+        let mut problems = report.diagnostics.into_iter().map(|it| it.problem);
+        problems.find(|it| it.kind() == "missing_scripts")
+    };
+    let problem = missing().await.expect("a diagnostic");
+    assert_eq!(problem, Problem::MissingScripts { scripts: vec!["release", "mark"] });
+    assert!(problem.hint().contains("load-scripts"));
+
+    load_scripts(&server);
+    assert_eq!(missing().await, None);
+    round_trip(&redlatch, "job:2").await.expect("a lock");
 }

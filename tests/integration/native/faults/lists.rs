@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use redlatch::{Builder, Error, InvalidInput, Problem};
-use redlatch_core::wire::{ACQUIRE, LISTS, VERSIONS, all_scripts};
+use redlatch_core::wire::{ACQUIRE, LISTS, all_scripts};
 use redlatch_tests::{
     Cluster, Fault, FaultProxy, PATIENCE, RedisServer, Then, client_builder, eventually,
     in_virtual_time,
@@ -126,14 +126,13 @@ fn one_server_that_is_listed_twice_is_refused() {
     in_virtual_time(async {
         let cluster = Cluster::start(2);
         // Without `INFO`, only the scripts can detect the duplicate.
-        let users = [("all", "+info"), ("blind", "-info"), ("released", "-info -eval")];
+        let users = [("all", "+info"), ("blind", "-info"), ("loaded", "-info -eval")];
         for (user, rights) in users {
             for server in &cluster {
                 let head = ["ACL", "SETUSER", user, "on", ">password", "~*", "+@all"];
                 server.command(&head.into_iter().chain(rights.split(' ')).collect::<Vec<_>>());
                 server.command(&["SCRIPT", "FLUSH"]);
-                let is_released = |sha1| VERSIONS.iter().any(|it| it.released.contains(&sha1));
-                for script in all_scripts().filter(|script| is_released(script.sha1)) {
+                for script in all_scripts() {
                     server.command(&["SCRIPT", "LOAD", script.text]);
                 }
             }

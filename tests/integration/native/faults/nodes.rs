@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use redlatch::{Drift, Error, Loss, Options, Redlatch, Vote};
 use redlatch_core::Ttl;
-use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE, SCRIPTS};
+use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE, all_scripts};
 use redlatch_tests::{
     Connections, Fault, FaultProxy, Match, Owner, RedisServer, RedisServerBuilder, Then,
     client_builder, eventually, in_virtual_time, new_client, unique_resource,
@@ -836,5 +836,5 @@ async fn a_server_with_too_many_clients_is_unknown_and_not_hammered() {
     nodes.proxies[0].connections(Connections::Pass);
     live(&redlatch, "job", endless()).await;
     settled(&redlatch).await;
-    assert!(SCRIPTS.iter().all(|&script| count(&nodes.proxies[0], script) == 0));
+    assert!(all_scripts().all(|script| count(&nodes.proxies[0], script) == 0));
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch::{Builder, Options, Redlatch};
-use redlatch_core::wire::{RELEASE, Script, VERSIONS, all_scripts};
-use redlatch_tests::{Cluster, RedisServer, client_builder, connect, eventually, in_virtual_time};
+use redlatch_core::wire::{ACQUIRE, RELEASE};
+use redlatch_tests::{Cluster, RedisServer, client_builder, connect, in_virtual_time};
 use tokio::task::JoinHandle;
 
 use crate::support::{FOREVER, builder, endless, ends, load_scripts, ready, server_with_scripts};
@@ -170,13 +170,9 @@ async fn readers_share_a_fence_between_those_of_writers() {
     assert!(write().await > fence);
 }
 
-fn released(name: &str) -> impl Iterator<Item = Script> {
-    let hashes = VERSIONS.iter().find(|it| it.name == name).expect("a script").released;
-    all_scripts().filter(|script| hashes.contains(&script.sha1))
-}
-
 #[tokio::test]
-async fn a_released_writer_gets_a_higher_fence_than_readers_and_a_lower_one_than_the_next() {
+async fn a_writer_whose_clock_is_behind_gets_a_higher_fence_than_readers_and_a_lower_one_than_the_next()
+ {
     let cluster = Cluster::start(1);
     let redlatch = listener(&cluster).await;
     let read = async || {
@@ -186,31 +182,11 @@ async fn a_released_writer_gets_a_higher_fence_than_readers_and_a_lower_one_than
     // Ahead of the clock, so that only the stored number decides.
     cluster[0].command(&["SET", "redlatch:fence:{db}", "4000000000000000"]);
     let before = read().await;
-    let acquire = released("acquire").next().expect("a release").text;
+    let acquire = ACQUIRE.text;
     let args = ["db", "redlatch:fence:{db}", &"a".repeat(40), "60000", "1", "1", "3600000", "0"];
     let answer: Vec<u64> = cluster[0].query(&[&["EVAL", acquire, "2"], &args[..]].concat());
     cluster[0].command(&["DEL", "db"]);
     assert_eq!([answer[1], read().await], [before + 1, before + 2]);
-}
-
-#[test]
-fn released_scripts_serve_their_listeners_beside_pollers() {
-    in_virtual_time(async {
-        for release in released("release") {
-            let cluster = Cluster::start(1);
-            let (poller, listener) = (poller(&cluster).await, listener(&cluster).await);
-            let token = "a".repeat(40);
-            cluster[0].command(&["SET", "db", &token]);
-            let mut line = Line::default();
-            line.join(&cluster, &listener, endless().retry_delay(FOREVER / 2, FOREVER / 2)).await;
-            let listens =
-                || cluster[0].query::<Vec<String>>(&["ZRANGE", QUEUE, "0", "1e15", "BYSCORE"]);
-            eventually("it listens", async || !listens().is_empty()).await;
-            line.join(&cluster, &poller, endless()).await;
-            cluster[0].command(&["EVAL", release.text, "2", "db", QUEUE, &token, "1"]);
-            assert_eq!(line.turns().await, [0, 1]);
-        }
-    });
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
--- Replaces the value of a lock, to revoke it or to note that its job is done. The key lives as long
--- as before, so its holder still excludes all others.
+-- Replaces the value of a lock, to revoke it. The key lives as long as before, so its holder still
+-- excludes all others.
 --
 --@ LOCK     KEYS[1]
 --@ TOKEN    ARGV[1]  the new value

@@ -24,8 +24,7 @@ export interface Peer extends Pick<Node, "address" | "isHttp" | "isOrdered" | "t
 }
 
 /**
- * Creates the peer of a node. Its `send` adds batching, and falls back from `EVALSHA` to other ways
- * of calling a script.
+ * Creates the peer of a node. Its `send` adds batching, and falls back from `EVALSHA` to `EVAL`.
  */
 export function peerOf(core: Core, node: Node, name: string): Peer {
     const scripts = new ScriptCalls(core, node);

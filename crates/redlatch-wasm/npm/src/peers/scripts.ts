@@ -1,13 +1,11 @@
-// Calls scripts in whatever way a node allows, such as `EVALSHA` or `EVAL`. The core's `ScriptCall`
-// represents one such way, and decides which to try next. In this file, a `call` is a `ScriptCall`
-// encoded as a number.
+// Calls scripts with `EVALSHA` or `EVAL`, whichever a node allows. The core's `ScriptCall` decides
+// which to try. In this file, a `call` is a `ScriptCall` encoded as a number.
 import {
     BY_HASH,
     BY_TEXT,
-    RELEASE,
+    MISSING_SCRIPT,
     SCRIPT_FAILED,
     SCRIPT_MISSING,
-    SCRIPT_RECHECK,
 } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
 import { type SendError, nodeError } from "../base/node-error.js";
@@ -15,7 +13,6 @@ import type { Node, Reply, Signal } from "../base/node.js";
 import { encode, hex } from "../base/text.js";
 import { type Core, withOutput } from "../base/wasm.js";
 import { afterRelease } from "../nodes/shared.js";
-import { query } from "./query.js";
 import { withRetry } from "./retry.js";
 
 /**
@@ -49,11 +46,6 @@ export class ScriptCalls {
     #loaded: Set<string> | undefined;
     /** For each script, the value of `retries` when its source was last sent after `NOSCRIPT`. */
     readonly #sources = new Map<string, number>();
-    /**
-     * If the node has only the scripts of an earlier version, this is when to check again whether
-     * it has the current ones.
-     */
-    #recheckAt = 0;
 
     constructor(core: Core, node: Node) {
         this.#core = core;
@@ -95,8 +87,7 @@ export class ScriptCalls {
                 const next = this.#core.script_after(call, encode(sha1), encode(message));
                 if (next === SCRIPT_FAILED || isWanted?.() === false) throw error;
                 if (next === SCRIPT_MISSING) {
-                    const text = `has no scripts (run \`redlatch load-scripts\`): ${message}`;
-                    throw new NodeError(text, "NOPERM");
+                    throw new NodeError(`${MISSING_SCRIPT}: ${message}`, "NOPERM");
                 }
 
                 this.retries += 1;
@@ -149,37 +140,19 @@ export class ScriptCalls {
 
     #firstCall(sha1: string): number {
         const call = this.#remembered;
-        if (call === BY_HASH) {
-            if (this.#loaded?.has(sha1) !== false) return call;
-            // On an ordered connection, count the script as loaded right away. Later commands run
-            // after this one, so they can use `EVALSHA` without waiting for its reply.
-            if (this.#node.isOrdered) this.#loaded.add(sha1);
-            return BY_TEXT;
-        }
+        if (call !== BY_HASH || this.#loaded?.has(sha1) !== false) return call;
 
-        if (this.#core.script_is_released(call) && performance.now() >= this.#recheckAt) {
-            this.#recheck();
-        }
-        return call;
+        // On an ordered connection, count the script as loaded right away. Later commands run after
+        // this one, so they can use `EVALSHA` without waiting for its reply.
+        if (this.#node.isOrdered) this.#loaded.add(sha1);
+        return BY_TEXT;
     }
 
     #remember(call: number, sha1: string): void {
         this.#remembered = this.#core.script_remembered(call);
-        this.#recheckAt ||= performance.now() + SCRIPT_RECHECK;
 
         const wasMissing = this.#remembered === BY_HASH && this.#head(call, sha1)[0] === "EVAL";
         this.#loaded = wasMissing ? new Set() : undefined;
-    }
-
-    #recheck(): void {
-        this.#recheckAt = performance.now() + SCRIPT_RECHECK;
-        // Check whether the node has the current release script, by calling it without keys. The
-        // call always fails: with `NOSCRIPT` if the script is missing, and otherwise with the
-        // script's own error, before it writes anything.
-        query(this.#node, ["EVALSHA", RELEASE, "0"]).catch((error) => {
-            const message = encode(nodeError(error).message);
-            this.#remembered = this.#core.script_after_probe(this.#remembered, message);
-        });
     }
 
     #head(call: number, sha1: string): string[] {

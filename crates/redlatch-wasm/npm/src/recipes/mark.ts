@@ -9,7 +9,6 @@ import { ignore } from "../base/abort.js";
 import {
     ASK_TIMEOUT,
     DONE_MARK,
-    EXTEND,
     LATE_TIMER,
     MARK,
     MarkEnd,
@@ -26,8 +25,6 @@ import type { Lock } from "../lock/lock.js";
 import { query } from "../peers/query.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
-import { isDenied } from "../quorum/votes.js";
-import { replace } from "./revoke.js";
 import { type Step, nextStep } from "./shared.js";
 
 /** The core returns this in place of a `MarkEnd` if another round is due. */
@@ -262,31 +259,9 @@ class Mark {
 
     /** Resolves to `false` if the node has neither the token nor its mark. */
     async #store(node: Peer, ttl: string): Promise<boolean> {
-        const context = this.#context;
-        const name = this.#lock.resources[0] as string;
-        const { token } = this.#lock.hold;
-        const key = context.keyPrefix + name;
-        const run = (script: string): Promise<Reply> =>
-            this.#query(node, ["EVALSHA", script, "1", key, token, ttl]);
-
-        try {
-            return `${await run(MARK)}` === "1";
-        } catch (error) {
-            // If the call was denied, use the fallback below. A denial means that the node has only
-            // the scripts of an earlier version, and the Redis user may not send this script's
-            // source.
-            if (!isDenied(context.core, nodeError(error))) throw error;
-        }
-
-        // Fallback for a node that denies `MARK`: extend the key, and then replace its value.
-        await run(EXTEND);
-        const nonce = token.slice(0, -DONE_MARK.length);
-        const isStored = await replace(context, node, name, nonce + DONE_MARK, nonce);
-
-        // Set the ttl explicitly: the winner's key may outlive `keep`, and an extension does not
-        // shorten it.
-        if (isStored) await query(node, ["PEXPIRE", key, ttl]).catch(ignore);
-        return isStored;
+        const { hold, resources } = this.#lock;
+        const key = this.#context.keyPrefix + resources[0];
+        return `${await this.#query(node, ["EVALSHA", MARK, "1", key, hold.token, ttl])}` === "1";
     }
 
     #query(node: Peer, command: string[]): Promise<Reply> {

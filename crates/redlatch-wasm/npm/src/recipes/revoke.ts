@@ -10,7 +10,6 @@ import {
     RECORD_TEXT,
     REPLACE,
     REVOKED_MARK,
-    TOKEN_DIGITS,
 } from "../base/constants.js";
 import { NoQuorumError, RedlatchError, quoted } from "../base/error.js";
 import { nodeError, timeoutError } from "../base/node-error.js";
@@ -27,14 +26,16 @@ import {
     inspectNodes,
     keyOf,
 } from "../quorum/inspect.js";
-import { isDenied } from "../quorum/votes.js";
-import { inspectNode, keyIn } from "./shared.js";
+import { keyIn } from "./shared.js";
 
 /**
  * With `now`, `revoke` adopts the revoked lock in order to release it. This is the lease time for
  * that adoption, which only has to be long enough for the release.
  */
 const RELEASE_MS = 10_000;
+
+/** Whether a node has replaced a key, or its name and its error if it has failed. */
+type Vote = boolean | string;
 
 /**
  * Takes a lock away from its holder. Resolves to `false` if the lock is free. The holder can no
@@ -56,10 +57,9 @@ export async function revoke(
     // Rejects names that cannot be locked together.
     inspectCommand(context, names);
 
-    // For each name, the key on each node.
-    const keys = await Promise.all(
-        names.map(async (name) => (await inspectNodes(context, [name], ASK_TIMEOUT)).map(keyIn)),
-    );
+    // For each name, the reply of each node, and the key that it shows.
+    const replies = await Promise.all(names.map((it) => inspectNodes(context, [it], ASK_TIMEOUT)));
+    const keys = replies.map((ofName) => ofName.map(keyIn));
     refuseOtherContent(context, label, keys.flat(), foreign);
 
     const nonceBytes = 16;
@@ -68,7 +68,8 @@ export async function revoke(
     const revokeOn = async (node: Peer, index: number): Promise<boolean> => {
         // Skip a node that did not reply to the read above. Its key may hold anything, such as
         // application data.
-        if (keys.some((ofName) => !ofName[index])) throw timeoutError();
+        const unread = keys.findIndex((ofName) => !ofName[index]);
+        if (unread >= 0) throw replies[unread]?.[index]?.error ?? timeoutError();
 
         const taken = names.filter((_, at) => keys[at]?.[index]?.holder !== null);
         const pattern = foreign ? ANY_TEXT : ANY_TOKEN;
@@ -78,9 +79,8 @@ export async function revoke(
         return replaced.includes(true);
     };
 
-    // For each node, whether it has replaced a key, or `undefined` if it has failed.
     const votes = await Promise.all(
-        context.nodes.map((node, index) => revokeOn(node, index).catch(() => undefined)),
+        context.nodes.map((node, index) => revokeOn(node, index).catch(failureOf(node))),
     );
 
     const writers = keys.flat().filter((key) => key && contentOf(context, key) === Content.Lock);
@@ -88,10 +88,11 @@ export async function revoke(
         await revokeRepairs(context, names, token, writer as string, votes);
     }
 
-    const missingVotes = votes.filter((vote) => vote === undefined).length;
-    const lacksMajority = 2 * missingVotes >= votes.length;
+    const failures = votes.filter((vote) => typeof vote === "string");
+    const lacksMajority = 2 * failures.length >= votes.length;
     if (lacksMajority) {
-        throw new NoQuorumError(`${label} was not revoked: too few nodes answered`);
+        const reason = `${label} was not revoked: too few nodes answered`;
+        throw new NoQuorumError([reason, ...failures].join("; "));
     }
     if (!votes.includes(true)) return false;
 
@@ -119,26 +120,24 @@ async function revokeRepairs(
     names: readonly string[],
     token: string,
     writer: string,
-    votes: (boolean | undefined)[],
+    votes: Vote[],
 ): Promise<void> {
-    const revokeOn = async (node: Peer, index: number): Promise<boolean | undefined> => {
+    const revokeOn = async (node: Peer, index: number): Promise<Vote> => {
         if (votes[index] !== false) return false;
 
         const replaced = Promise.all(names.map((it) => replace(context, node, it, token, writer)));
-        votes[index] = await replaced.then((all) => all.includes(true)).catch(() => undefined);
+        votes[index] = await replaced.then((all) => all.includes(true)).catch(failureOf(node));
         return votes[index];
     };
 
-    let replaced: (boolean | undefined)[];
+    let replaced: Vote[];
     do {
         replaced = await Promise.all(context.nodes.map(revokeOn));
     } while (replaced.includes(true));
 }
 
-/**
- * Replaces the value of a lock on one node if it matches `pattern`; see `replace.lua`. @internal
- */
-export async function replace(
+/** Replaces the value of a lock on one node if it matches `pattern`; see `replace.lua`. */
+async function replace(
     context: Context,
     node: Peer,
     name: string,
@@ -146,24 +145,11 @@ export async function replace(
     pattern: string,
 ): Promise<boolean> {
     const key = context.keyPrefix + name;
-    try {
-        return `${await query(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
-    } catch (error) {
-        // If the call was denied, use the fallback below. A denial means that the node has only the
-        // scripts of an earlier version, and the Redis user may not send this script's source.
-        if (!isDenied(context.core, nodeError(error))) throw error;
-    }
+    return `${await query(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
+}
 
-    // Fallback for a node that denies `REPLACE`: read the key, and then write it.
-    const { holder, remaining } = (await inspectNode(context, node, name)) ?? {};
-    if (holder === undefined) throw timeoutError();
-
-    const matches =
-        pattern === ANY_TEXT || (holder?.length === TOKEN_DIGITS && holder.match(pattern));
-    if (!matches || remaining === Infinity) return false;
-
-    // `XX`, because the key may have expired since it was read, and a new key would have no ttl.
-    return (await query(node, ["SET", key, token, "XX", "KEEPTTL"])) !== null;
+function failureOf(node: Peer): (error: unknown) => Vote {
+    return (error) => `${node.name}: ${nodeError(error).message}`;
 }
 
 /** Throws if a key holds something that must not be revoked. */

@@ -2,7 +2,7 @@
 // decisions are made in the wasm module, which returns one *step* at a time for them to carry out.
 import { onAbort } from "../base/abort.js";
 import { wakeAfter } from "../base/clock.js";
-import { ASK_TIMEOUT, Failure, NOT_SHARED, WRONG_TYPE } from "../base/constants.js";
+import { Failure, NOT_SHARED, WRONG_TYPE } from "../base/constants.js";
 import {
     AcquireError,
     ContendedError,
@@ -13,9 +13,8 @@ import type { Signal } from "../base/node.js";
 import type { LockOptions } from "../base/options.js";
 import { hasIsolatedRequests } from "../base/runtime.js";
 import type { Core } from "../base/wasm.js";
-import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
-import { type Sighting, inspectNodes } from "../quorum/inspect.js";
+import type { Sighting } from "../quorum/inspect.js";
 import { denialOf } from "../quorum/votes.js";
 
 /**
@@ -80,16 +79,6 @@ export function failureOf({ core }: Context, error: unknown): Failure {
 export function keyIn(reply: Sighting | undefined): Sighting | undefined {
     if (reply?.error?.message.includes(WRONG_TYPE)) return { holder: "" };
     return reply?.error ? undefined : reply;
-}
-
-/** Reads a lock's key on one node. */
-export async function inspectNode(
-    context: Context,
-    node: Peer,
-    name: string,
-): Promise<Sighting | undefined> {
-    const [reply] = await inspectNodes({ ...context, nodes: [node] }, [name], ASK_TIMEOUT);
-    return reply;
 }
 
 function isContended(error: unknown): error is AcquireError {

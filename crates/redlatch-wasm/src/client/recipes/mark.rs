@@ -13,7 +13,7 @@ use redlatch_core::inspection::Replacement;
 use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking, NOT_MARKED};
 use redlatch_core::recipes::once;
 use redlatch_core::settings::{ASK_TIMEOUT, LATE_TIMER};
-use redlatch_core::wire::{EXTEND, MARK, Script};
+use redlatch_core::wire::MARK;
 use redlatch_core::{Instant, Loss, NodeId, Token};
 use redlatch_types::{Error, Resources, redact};
 
@@ -189,22 +189,8 @@ impl Mark {
             return Ok(reply != Value::Nil);
         }
 
-        let run = |it: Script| {
-            query(&[b"EVALSHA", it.sha1.as_bytes(), b"1", &key, &token.to_hex(), &ttl])
-        };
-        match run(MARK).await {
-            // Fall back on `EXTEND`, followed by replacing the token: the node lacks `MARK`, and
-            // the Redis user may not send scripts.
-            Err(error) if error.is_denied() => run(EXTEND).await?,
-            reply => return Ok(reply?.lend(Replacement::is_accepted)),
-        };
-
-        let is_stored = client.replace(node, resources, Replacement::done(*token)).await?;
-        if is_stored {
-            // Set the mark's exact ttl. The lock's key may have had more than `keep` left, and
-            // `EXTEND` never shortens a ttl.
-            drop(query(&[b"PEXPIRE", &key, &ttl]).await);
-        }
-        Ok(is_stored)
+        let sha1 = MARK.sha1.as_bytes();
+        let reply = query(&[b"EVALSHA", sha1, b"1", &key, &token.to_hex(), &ttl]).await?;
+        Ok(reply.lend(Replacement::is_accepted))
     }
 }

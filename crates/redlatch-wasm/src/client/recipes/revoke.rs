@@ -11,7 +11,7 @@ use redlatch_types::{Error, Found, Options, Resources, Vote, Votes};
 use crate::client::peer::owned;
 use crate::client::{Guard, Inner, Redlatch, host::Host};
 use crate::driver::{Driver, Target};
-use crate::nodes::{NodeError, Value};
+use crate::nodes::NodeError;
 
 /// The ttl of a temporary lease: `revoke_now` deletes a revoked lock by adopting it as a lease and
 /// releasing that. The lease only has to outlast the release.
@@ -171,7 +171,7 @@ impl Inner {
 
     /// On one node, applies the `replacement` to each key of `resources` that it matches. Returns
     /// `false` if it matches no key.
-    pub(super) async fn replace(
+    async fn replace(
         &self,
         node: usize,
         resources: &Resources,
@@ -180,17 +180,8 @@ impl Inner {
         let mut is_replaced = false;
         for name in resources.names() {
             let key = [&self.key_prefix, name].concat();
-            is_replaced |= match self.query(node, replacement.encode(&key, owned)).await {
-                // Fall back on a read followed by `SET XX`: the node lacks the script, and the
-                // Redis user may not send scripts.
-                Err(error) if error.is_denied() => {
-                    let set = [b"SET", &*key, &replacement.token.to_hex(), b"XX", b"KEEPTTL"];
-                    replacement
-                        .applies_to(&self.inspect_node(ASK_TIMEOUT, node, &self.key(name)?).await?)
-                        && self.query(node, owned(&set)).await? != Value::Nil
-                }
-                reply => reply?.lend(Replacement::is_accepted),
-            };
+            let reply = self.query(node, replacement.encode(&key, owned)).await?;
+            is_replaced |= reply.lend(Replacement::is_accepted);
         }
         Ok(is_replaced)
     }

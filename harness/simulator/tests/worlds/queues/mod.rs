@@ -7,7 +7,7 @@ mod fairness;
 mod world;
 
 use redlatch_core::names::MAX_STEPS;
-use world::Kind::{Http, Listener, Poller, Released, Unreachable};
+use world::Kind::{Http, Listener, Placed, Poller, Unreachable};
 use world::{Bug, Call, Fault, Group, Kind, Scenario};
 
 use crate::kernel::MS;
@@ -17,7 +17,7 @@ const SEEDS: u64 = 20;
 /// The number of seeds for tests that assert a failure rate. In a rare run, most waiters fail
 /// together, and one such outlier must not push the rate above 3%.
 const SEEDS_FOR_RATES: u64 = 100;
-const ALL_KINDS: [Kind; 5] = [Http, Poller, Listener, Unreachable, Released];
+const ALL_KINDS: [Kind; 5] = [Http, Poller, Listener, Unreachable, Placed];
 
 /// Returns clients that arrive concurrently, wait for up to 10 s, and work for 20 ms.
 const fn writers(clients: u64, kind: Kind) -> Group {
@@ -70,7 +70,7 @@ fn fifty_waiters_that_come_at_once_are_served_quickly() {
         (Poller, 3, 200, 5.0),
         (Unreachable, 3, 30_000, 85.0),
         (Listener, 3, 30_000, 65.0),
-        (Released, 3, 30_000, 65.0),
+        (Placed, 3, 30_000, 65.0),
     ] {
         let groups = [writers(50, kind)];
         let name = format!("50 {kind:?}, {nodes} nodes, {round_trip_us} µs");
@@ -108,7 +108,7 @@ fn pollers_get_as_many_turns_as_listeners() {
     for (poller, listener, hold_ms, round_trip_us) in [
         (Http, Listener, 20, 30_000),
         (Http, Listener, 300, 30_000),
-        (Http, Released, 20, 30_000),
+        (Http, Placed, 20, 30_000),
         (Unreachable, Listener, 20, 30_000),
         (Poller, Listener, 300, 30_000),
         (Poller, Listener, 20, 200),
@@ -219,11 +219,11 @@ fn a_waiter_that_gives_up_while_it_joins_leaves_no_place_behind() {
 }
 
 #[test]
-fn pollers_ask_as_before_where_nodes_run_released_scripts() {
+fn waiters_retry_without_peeks_where_nodes_do_not_queue_them() {
     for kind in [Http, Poller, Listener] {
         let groups = [holder(2_000), writers(2, kind)];
-        let scenario = Scenario { fault: Some(Fault::ReleasedScripts), ..far(&groups) };
-        let figures = measure(&format!("released scripts, {kind:?}"), scenario);
+        let scenario = Scenario { fault: Some(Fault::NoQueues), ..far(&groups) };
+        let figures = measure(&format!("no queues, {kind:?}"), scenario);
         assert!(figures.is_flawless() && figures.peeks == 0);
     }
 }
@@ -422,6 +422,6 @@ fn is_affordable(scenario: &Scenario<'_>, call: &Call, waited_ms: u64) -> bool {
         // calls rarely need it.
         Http if nodes == 5 || scenario.fault.is_some() => call.requests <= 40 + nodes,
         Http => call.requests <= 40,
-        Poller | Unreachable | Listener | Released => is_calm,
+        Poller | Unreachable | Listener | Placed => is_calm,
     }
 }

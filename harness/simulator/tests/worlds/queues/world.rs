@@ -57,9 +57,9 @@ pub(crate) enum Kind {
     Listener,
     /// A listener that the nodes treat as a poller.
     Unreachable,
-    /// A listener whose driver was written for an earlier release: it sets the queue position
-    /// itself, and calls `Session::acquire` instead of `acquire_on`.
-    Released,
+    /// A listener whose driver sets the queue position itself, and calls `Session::acquire` instead
+    /// of `acquire_on`.
+    Placed,
 }
 
 /// A fault. Unless its description says otherwise, it affects the first node.
@@ -80,8 +80,8 @@ pub(crate) enum Fault {
     Reorder,
     /// For 3 s, the node has the key of a client with another list of nodes (R20).
     OtherList,
-    /// All nodes run the scripts of an earlier release.
-    ReleasedScripts,
+    /// No node queues a waiter, as for a user without the ACL permission `+zadd`.
+    NoQueues,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -275,13 +275,13 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
             joins: [None; MAX_NODES],
             queued: None,
         });
-        let is_released = self.group(number).kind == Kind::Released;
+        let is_placed = self.group(number).kind == Kind::Placed;
         let unix_micros = (EPOCH_MS - self.behind_ms(client)) * 1_000 + began / 1_000;
         let is_fenced = self.group(number).is_fenced;
         let proposal = Proposal::from_unix_micros(unix_micros).ok().filter(|_| is_fenced);
         let joins_queues = self.scenario.bug != Some(Bug::NoQueues);
         self.input(number, |session, list, now| {
-            let begun = if is_released {
+            let begun = if is_placed {
                 let since = QueuePosition::since_millis(EPOCH_MS + began / MS);
                 session.set_queue_position(Some(since));
                 session.acquire(now, nonce, proposal)
@@ -324,7 +324,7 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
         call.requests += 1;
         call.peeks += u64::from(is_peek);
         let listens = kind == Kind::Listener && self.clients[call.client].is_subscribed;
-        assert!(!(is_peek && (listens || kind == Kind::Released)), "a listener peeks");
+        assert!(!(is_peek && (listens || kind == Kind::Placed)), "a listener peeks");
         self.send(number, command.id.node(), Due::Command(command));
     }
 
@@ -425,8 +425,8 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
                 return Some(position);
             };
             let listens = matches!(waiting, Waiting::Listens(_));
-            if fault == Some(Fault::ReleasedScripts) {
-                return listens.then_some(at(since));
+            if fault == Some(Fault::NoQueues) {
+                return (waiting == Waiting::Peeks).then_some(position);
             }
             let since = match bug {
                 Some(Bug::ListenersFirst) if !listens => since + 3_600_000,

@@ -1,1 +1,0 @@
-if redis.call('GET',KEYS[1])then return{0}end local y=string.match(redis.call('INFO','server'),'run_id:(%x+)')or string.match(redis.call('INFO','replication'),'master_replid:(%x+)')if not y then return redis.error_reply('REDLATCH this server has no run_id, which the restart guard needs')end redis.call('SET',KEYS[1],y)return{1}
