@@ -327,7 +327,6 @@ export const table = {
         "loaded scripts suffice": { given: [withoutEval], call: once, work: [onAllNodes], outcome: "ran", leaves: all("done"), lasts: HOUR },
         "also with a time of recovery": { given: [withoutEval], call: webhook, work: [onAllNodes], outcome: "ran", leaves: all("done"), lasts: DAY },
         "a job does not run without scripts": { given: [withoutEval, withoutScripts], call: once, outcome: "outage", message: LOAD_SCRIPTS, leaves: all("free") },
-        "nor is its state known": { given: [withoutEval, withoutScripts], call: isDone, outcome: "outage", message: LOAD_SCRIPTS },
         "the lock has that time, and the mark has keep": { call: webhook, work: [onAllNodes, lasts(HOUR), meanwhile(once, "running")], outcome: "ran", leaves: all("done"), lasts: DAY },
         "keep may then exceed the restart guard": { given: [fresh], call: { ...webhook, restartGuard: HOUR }, outcome: "ran", lasts: DAY },
         "without it, keep may equal the guard, and the mark lasts no longer": { given: [fresh], call: { ...once, restartGuard: HOUR }, outcome: "ran", lasts: HOUR },

@@ -282,12 +282,10 @@ async fn the_documented_user_can_lock_on_every_server() {
         redlatch.using(several, options(), async |_| {}).await.expect("two resources");
         // Some denials only cost a queue position or a notification, so check the ACL log.
         // docs/permissions.md explains why `EVAL` is denied. redis-rs sends its name when it
-        // connects, and clients also try an old channel.
+        // connects.
         let denials = server.query::<Vec<HashMap<String, redis::Value>>>(&["ACL", "LOG"]);
         let objects = denials.iter().map(|denial| format!("{:?}", denial["object"]));
-        let is_expected = |it: &String| {
-            ["eval", "\"client", "redlatch:call:"].iter().any(|name| it.contains(name))
-        };
+        let is_expected = |it: &String| ["eval", "\"client"].iter().any(|name| it.contains(name));
         assert_eq!(
             objects.filter(|it| !is_expected(it)).collect::<Vec<_>>(),
             [""; 0],

@@ -159,9 +159,6 @@ impl Comparison {
         for number in [keep.as_secs() * 1_000, nodes.len() as u64, self.has_named(nodes).into()] {
             digits(number, 10, arg);
         }
-        // Only the script of an earlier Redlatch version reads this argument. There, `1` would move
-        // the list to the front.
-        arg(b"0");
         [self.names].iter().chain(self.ids.iter().flatten()).for_each(|id| digits(*id, 16, arg));
     }
 
@@ -296,8 +293,7 @@ struct List<'a> {
     /// Milliseconds since the list was renewed.
     age: u64,
     remaining: Duration,
-    /// `_` followed by the client's name. Empty if a legacy client (commit 45a02a2) registered the
-    /// list.
+    /// `_` followed by the client's name. Empty in a list that commit 45a02a2 has stored.
     client: &'a [u8],
 }
 

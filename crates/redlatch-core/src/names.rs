@@ -44,9 +44,6 @@ pub const ANY_TEXT: &str = "";
 
 /// The prefix of the channel on which a client's waiters are notified.
 pub const NOTIFY_CHANNEL: &str = "redlatch:notify:";
-/// The legacy prefix of the notification channel. Clients as old as commit c9ff9eb use it instead
-/// of [`NOTIFY_CHANNEL`].
-pub const CALL_CHANNEL: &str = "redlatch:call:";
 
 /// How long a free key is reserved for the next waiter (R18).
 pub const RESERVATION_MS: u64 = 500;
@@ -126,7 +123,6 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("RESERVATION_MS", Number(RESERVATION_MS)),
         ("PROPOSAL_TOLERANCE_US", Number(PROPOSAL_TOLERANCE_US)),
         ("NOTIFY_CHANNEL", Text(NOTIFY_CHANNEL.as_bytes())),
-        ("CALL_CHANNEL", Text(CALL_CHANNEL.as_bytes())),
         ("QUEUE_MS", Number(QUEUE_MS)),
         ("MAX_STEPS", Number(MAX_STEPS)),
         ("PLACE_MS", Number(PLACE_MS)),
@@ -136,9 +132,8 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("POLLS", Text(&[POLLS])),
         ("LEAVES", Text(&[LEAVES])),
         // A queue is a sorted set with several kinds of member, listed here in order of score. The
-        // first kind is a listener's nonce; the scripts of earlier releases know no other kind. Its
-        // score is the time in ms at which the listener began to wait, plus `READER_SCORE` for a
-        // reader.
+        // first kind is a listener's nonce. Its score is the time in ms at which the listener began
+        // to wait, plus `READER_SCORE` for a reader.
         ("READER_SCORE", Code("0.5")),
         // A member that shows that a writer is waiting for readers. Its score is `WANTED_SCORE`
         // plus the time in ms at which it expires.

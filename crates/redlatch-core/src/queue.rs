@@ -79,7 +79,7 @@ impl QueuePosition {
     }
 
     /// Returns the waiting mode that was set with `of`. If it is `None`, the client waits as a
-    /// listener that cannot fall back to polling.
+    /// listener.
     #[doc(hidden)]
     #[must_use]
     pub const fn waiting(self) -> Option<Waiting> {

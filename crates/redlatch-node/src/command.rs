@@ -208,10 +208,8 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
         (EXTEND | EXTEND_SEVERAL, [token, ttl]) => {
             run(Op::Extend { token: parse_token(token)?, ttl: parse_ttl(ttl)? }, count, 0, 0)
         }
-        (RELEASE, [token, wait, since @ ..]) => {
-            let since = since.first().map(|since| number(since)).transpose()?;
-            let position = parse_wait(wait).or(since.map(QueuePosition::since_millis));
-            run(Op::Release { token: parse_token(token)?, position }, b"1", 0, 0)
+        (RELEASE, [token, wait]) => {
+            run(Op::Release { token: parse_token(token)?, position: parse_wait(wait) }, b"1", 0, 0)
         }
         (RELEASE_SEVERAL, [token, n]) => {
             run(Op::Release { token: parse_token(token)?, position: None }, n, 0, 0)
@@ -230,13 +228,9 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
                 },
                 b"seal" => Op::Seal { token, fence: Fence::new(value).ok_or(MALFORMED)? },
                 b"extend" => Op::Extend { token, ttl: parse_ttl(ttl)? },
-                b"release" => Op::Release {
-                    token,
-                    position: more
-                        .first()
-                        .and_then(|wait| parse_wait(wait))
-                        .or((value > 0).then(|| QueuePosition::since_millis(value))),
-                },
+                b"release" => {
+                    Op::Release { token, position: more.first().and_then(|wait| parse_wait(wait)) }
+                }
                 _ => return Err(MALFORMED),
             };
             run(op, b"1", number(retention)?, number(max_ttl)?)

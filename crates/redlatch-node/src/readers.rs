@@ -259,8 +259,8 @@ impl<const R: usize> Readers<R> {
             }
             Some(Waiting::Peeks | Waiting::Leaves) => None,
         });
-        // Pollers of earlier Redlatch versions send no queue position. So if a writer sends none,
-        // assume that it is waiting once it has made a second attempt.
+        // A session may wait without a queue position. So if a writer sends none, assume that it is
+        // waiting once it has made a second attempt.
         let seems_to_wait = (position.is_none() && token.attempt() > 1).then_some(WANTED_MS);
         if waits.is_none() && (was_queued || was_undone) {
             // This writer has stopped waiting. Unblock readers, unless another writer is queued.

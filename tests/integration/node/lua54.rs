@@ -7,7 +7,7 @@ use redlatch_core::wire::all_scripts;
 use redlatch_node::Value;
 use redlatch_tests::{RedisServer, in_virtual_time};
 
-use crate::{COMMANDS, Rng, Server, Step, convert, draw_step, show};
+use crate::{COMMANDS, Rng, Server, Step, convert, draw_step, listener_of, show, subscribe};
 
 #[test]
 #[ignore = "needs Lua 5.4"]
@@ -27,6 +27,7 @@ fn compare(change: fn(&str) -> String) {
     in_virtual_time(async {
         let processes = [RedisServer::start(), RedisServer::start()];
         let [mut redis, store] = processes.each_ref().map(Server::connect);
+        let mut guests = processes.each_ref().map(Server::connect);
         let mut lua = Lua::start(store, change);
         for script in all_scripts() {
             redis.text(&["SCRIPT", "LOAD", script.text]);
@@ -40,6 +41,8 @@ fn compare(change: fn(&str) -> String) {
             for step in (0..COMMANDS).map(|_| draw_step(&mut rng)) {
                 match &step {
                     Step::Command(args) => {
+                        let _subscriptions = listener_of(args)
+                            .map(|client| guests.each_mut().map(|it| subscribe(it, client)));
                         let [expected] = redis.send([args]).map(convert);
                         assert_eq!(lua.run(args), expected, "seed {seed}: {}", show(&step));
                     }

@@ -19,7 +19,7 @@ use redlatch_core::wire::{
     encode_declare_fresh,
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
-use redlatch_node::{Node, Notified, Notify, Value};
+use redlatch_node::{Command, Node, Notified, Notify, Value};
 use redlatch_tests::{PATIENCE, RedisServer};
 
 /// The number of replies to compare on each server.
@@ -155,8 +155,6 @@ fn draw_op(rng: &mut Rng) -> Op {
             let position = match rng.u8(..12) {
                 0..=2 => None,
                 3 => Some(position),
-                // The model trusts a listener's claim to be subscribed, so only that client may
-                // make it.
                 4 | 5 if client == SUBSCRIBED => Some(position.of(Waiting::Listens(millis))),
                 4..=7 => Some(position.of(Waiting::Polls(millis))),
                 8 | 9 => Some(position.of(Waiting::Peeks)),
@@ -166,6 +164,26 @@ fn draw_op(rng: &mut Rng) -> Op {
             Op::Release { token, position }
         }
     }
+}
+
+/// Returns the client that joins a queue as a listener with this command, if there is one.
+fn listener_of(args: &[Vec<u8>]) -> Option<u8> {
+    let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
+    let Ok(Command::Op { op: Op::Release { token, position }, .. }) = Command::parse(&args) else {
+        return None;
+    };
+    matches!(position?.waiting(), Some(Waiting::Listens(_))).then_some(token.nonce()[0])
+}
+
+/// Subscribes to the channel of `client` until the result is dropped.
+///
+/// The model trusts a listener's claim to be subscribed. So each listener is subscribed while it
+/// joins, and all but `SUBSCRIBED` are gone afterwards.
+fn subscribe(guest: &mut Server, client: u8) -> PubSub<'_> {
+    let mut subscription = guest.connection.as_pubsub();
+    let channel = format!("redlatch:notify:{}", format!("{client:02x}").repeat(8));
+    subscription.subscribe(channel).expect("a subscription");
+    subscription
 }
 
 /// Returns this machine's wall clock time, which is also the servers' time.
@@ -325,7 +343,7 @@ type Execute = fn(&mut Node, u64, &[&[u8]], Notify<'_>) -> Value;
 fn run_sequence(
     seed: u64,
     execute: Execute,
-    server: &mut Server,
+    [server, guest]: &mut [Server; 2],
     messages: &mut PubSub<'_>,
     coverage: &mut Coverage,
 ) {
@@ -340,6 +358,8 @@ fn run_sequence(
         let step = draw_step(&mut rng);
         match &step {
             Step::Command(args) => {
+                let listener = listener_of(args);
+                let _subscription = listener.map(|client| subscribe(guest, client));
                 let (expected, now) = server.run(args);
                 let Some(now) = now else {
                     is_complete = false;
@@ -347,10 +367,11 @@ fn run_sequence(
                 };
                 let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
                 let reply = execute(&mut node, now, &args, &mut |nonce| {
-                    if nonce[0] != SUBSCRIBED {
+                    if nonce[0] == SUBSCRIBED {
+                        notified.push(redlatch_node::reservation(nonce).to_hex()[..32].to_vec());
+                    } else if Some(nonce[0]) != listener {
                         return Notified::NoListener;
                     }
-                    notified.push(redlatch_node::reservation(nonce).to_hex()[..32].to_vec());
                     Notified::Delivered
                 });
                 if reply != expected {
@@ -423,9 +444,10 @@ fn compare(process: &RedisServer, execute: Execute) {
     let mut subscriber = Server::connect(process);
     let mut messages = subscriber.connection.as_pubsub();
     messages.subscribe(CHANNEL).expect("a subscription");
+    let mut servers = [server, Server::connect(process)];
     let mut coverage = Coverage::default();
     for seed in 0..MAX_SEQUENCES {
-        run_sequence(seed, execute, &mut server, &mut messages, &mut coverage);
+        run_sequence(seed, execute, &mut servers, &mut messages, &mut coverage);
         if coverage.is_enough() {
             println!("seeds 0 to {seed}: {coverage:?}");
             return;

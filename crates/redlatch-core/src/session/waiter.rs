@@ -173,7 +173,7 @@ impl Waiter {
                 }
                 // R19: mark this writer's release as `Leaves`. Without the mark, the node would
                 // take an attempt number above 1 as a sign that the writer is still waiting,
-                // because pollers of earlier Redlatch versions give no other sign. It would then
+                // because a session without a queue position gives no other sign. It would then
                 // keep new readers out.
                 if token.attempt() > 1 && !token.is_shared() {
                     *position = Some(QueuePosition::since_millis(0).of(Waiting::Leaves));

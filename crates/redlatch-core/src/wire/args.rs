@@ -6,7 +6,7 @@ use super::keys::{Keys, KeysError, OwnKey};
 use super::script::Script;
 use super::{Form, WireError};
 use crate::lease::Token;
-use crate::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
+use crate::names::{LEAVES, LISTENS, OUTSIDE, PLACE_MS, POLLS};
 use crate::queue::{QueuePosition, Waiting};
 
 /// The most parts that a command can have: `EVALSHA`, the SHA and the number of keys; two keys for
@@ -131,9 +131,10 @@ impl<'a> Writer<'_, 'a> {
     pub(super) fn wait(&mut self, position: QueuePosition) {
         let (kind, millis) = match position.waiting() {
             Some(Waiting::Listens(millis)) => (LISTENS, millis),
+            None => (LISTENS, PLACE_MS as u16),
             Some(Waiting::Polls(millis)) => (POLLS, millis),
             Some(Waiting::Outside(millis)) => (OUTSIDE, millis),
-            Some(Waiting::Peeks | Waiting::Leaves) | None => (LEAVES, 1),
+            Some(Waiting::Peeks | Waiting::Leaves) => (LEAVES, 1),
         };
         let mut start = self.free.len();
         for (sign, number) in [(b'/', position.as_millis()), (kind, millis.max(1).into())] {

@@ -186,12 +186,9 @@ impl<'a> Wire<'a> {
                 w.token(&token);
                 let position =
                     position.filter(|_| queued.len() == 1).and_then(|it| self.possible(it));
-                match position.filter(|position| position.waiting().is_some()) {
+                match position {
                     Some(position) => w.wait(position),
                     None => w.number(n),
-                }
-                if let Some(since) = position.and_then(listens_since) {
-                    w.number(since);
                 }
             }
         }
@@ -240,9 +237,7 @@ impl<'a> Wire<'a> {
             }
             Op::Seal { fence, .. } => ("seal", 0, fence.get(), None),
             Op::Extend { ttl, .. } => ("extend", ttl.millis(), 0, None),
-            Op::Release { position, .. } => {
-                ("release", 0, position.and_then(listens_since).unwrap_or(0), None)
-            }
+            Op::Release { .. } => ("release", 0, 0, None),
         };
         let names = self.keys.names();
         let guard: &[_] = if restart_guard.is_some() { &[MARKER, QUARANTINE] } else { &[] };
@@ -255,9 +250,7 @@ impl<'a> Wire<'a> {
         w.numbers(&[ttl, number, retention_ms, restart_guard.map_or(0, Ttl::millis)]);
         match *op {
             Op::Acquire { .. } if self.wants_hints => w.number(1),
-            Op::Release { position: Some(position), .. } if position.waiting().is_some() => {
-                w.wait(position)
-            }
+            Op::Release { position: Some(position), .. } => w.wait(position),
             Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. } => {}
         }
     }
@@ -380,13 +373,4 @@ pub fn encode_declare_fresh<'a>(
         w.script(&DECLARE_FRESH, form, &[], (FENCE, &[]), 1);
         w.guard_key(MARKER, application);
     })
-}
-
-/// Returns the waiter's arrival time if it listens for notifications, and `None` otherwise.
-///
-/// A release command sends this time as its own argument (`SINCE` in `release.lua`), although
-/// `WAIT` may contain it too. Scripts from earlier Redlatch versions ignore `WAIT`, and queue any
-/// client that sends `SINCE` as a listener. So only listeners may send it.
-fn listens_since(position: QueuePosition) -> Option<u64> {
-    matches!(position.waiting(), None | Some(Waiting::Listens(_))).then_some(position.as_millis())
 }

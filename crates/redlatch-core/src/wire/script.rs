@@ -51,7 +51,7 @@ pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de
 pub const EXTEND: Script = script!("extend.lua", "5ff0837103e3bcc54d13b83e8dff6fc73f4ba7e1");
 /// Deletes a key that holds a token. Also adds the client to the lock's queue or removes it, and
 /// reserves a free key for the next waiter.
-pub const RELEASE: Script = script!("release.lua", "46981448638edf8db03bc43d54940a34a0f57071");
+pub const RELEASE: Script = script!("release.lua", "91ba3f38d6488914b59d88d1101ee91ddc0e7548");
 /// Reads who holds a key, and its remaining ttl.
 pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
 
@@ -72,7 +72,7 @@ pub const EXTEND_SEVERAL: Script =
     script!("extend_several.lua", "c118a4ff8d4c5a9c6c7370963ecc054b5e8e8a4a");
 /// [`RELEASE`] for several keys.
 pub const RELEASE_SEVERAL: Script =
-    script!("release_several.lua", "4b690c99037bda89c1da68a218ccc380f90f366d");
+    script!("release_several.lua", "7df0c4ea6b4de0723ceb0d7c6b305699d149728f");
 /// [`INSPECT`] for several keys.
 pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "48722e01b00911ef59015dd2ff2e9ab63e1b01d3");
@@ -81,7 +81,7 @@ pub const INSPECT_SEVERAL: Script =
 pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a7091b4ab");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "fb717ae213b05b1d2acfbae385a0ccee7ef730c7");
+pub const SHARED: Script = script!("shared.lua", "b2d16250031232ec0c3adae3d18980ef36a3911f");
 
 /// Replaces the value of a lock's key, to revoke the lock.
 #[doc(hidden)]
@@ -93,7 +93,7 @@ pub const MARK: Script = script!("mark.lua", "9c731ed56b86abcd674466c0bfb23c59a5
 
 /// [`RELEASE`], [`EXTEND`] and the usual cases of [`ACQUIRE`], for several locks at once.
 #[doc(hidden)]
-pub const BATCH: Script = script!("batch.lua", "901d7e3d87e8b614cbab0829a90a6fe1ad32633b");
+pub const BATCH: Script = script!("batch.lua", "c0292428917f0efa53a68e3b6b3f34608ce00025");
 
 /// Exempts a new node from quarantine (R16). Has no effect if the restart guard has seen the node
 /// before.
@@ -101,7 +101,7 @@ pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "e3e3cbbc1552e0f7b166a0304f396de47602318b");
 
 /// Reads the node lists that clients have registered, and registers one: see [`crate::lists`].
-pub const LISTS: Script = script!("lists.lua", "82d3cf7503a6afb967b8b934912a25b5b277f367");
+pub const LISTS: Script = script!("lists.lua", "28438f620c0a9d4d487f5f004afe9c807852a8ef");
 
 /// The scripts that clients need, with their names. [`BATCH`] is optional, so it stays out of this
 /// table, and out of the bundles of edge workers.

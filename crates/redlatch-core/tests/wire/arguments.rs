@@ -95,9 +95,7 @@ fn a_release_says_how_its_client_waits() {
     for (waiting, script, arguments) in [
         (Waiting::Polls(6_000), "RELEASE", "p6000/1700"),
         (Waiting::Polls(0), "RELEASE", "p1/1700"),
-        // A listener's position, 1700, is sent a second time, because the scripts of earlier
-        // Redlatch versions read only the last argument.
-        (Waiting::Listens(250), "RELEASE", "l250/1700 1700"),
+        (Waiting::Listens(250), "RELEASE", "l250/1700"),
         (Waiting::Outside(250), "RELEASE", "o250/1700"),
         (Waiting::Leaves, "RELEASE", "x1/1700"),
         (Waiting::Peeks, "PEEK", "1700"),
@@ -145,7 +143,7 @@ fn scripts_take_their_arguments_in_order() {
         check(one, dialect, extend(), "EXTEND 1 r TOKEN 30000");
         check(one, dialect, release(), "RELEASE 2 r redlatch:queue:{r} TOKEN 1");
     }
-    check(one, usual, release_queued(), "RELEASE 2 r redlatch:queue:{r} TOKEN 1 1700000000000");
+    check(one, usual, release_queued(), "RELEASE 2 r redlatch:queue:{r} TOKEN l6000/1700000000000");
     // A lock on several keys never joins a queue. Neither does a lock whose name has no queue key.
     let queues = "redlatch:queue:{o}:a redlatch:queue:{o}:b";
     for op in [release(), release_queued()] {
@@ -370,7 +368,8 @@ fn numbers_are_written_in_decimal() {
         let release = Op::Release { token: TOKEN, position };
         let mut buffer = vec![0; wire.buffer_len()];
         let args = wire.encode(&release, Form::Sha1, &mut buffer).unwrap();
-        assert_eq!(args.as_slice().last(), Some(&number.max(1).to_string().as_bytes()));
+        let wait = format!("l6000/{}", number.max(1));
+        assert_eq!(args.as_slice().last(), Some(&wait.as_bytes()));
     }
 }
 

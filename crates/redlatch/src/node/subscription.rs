@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join};
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
 use redis::{PushInfo, PushKind, Value};
-use redlatch_core::names::{CALL_CHANNEL, NOTIFY_CHANNEL};
 use tokio::sync::Notify;
 
 use super::socket::Subscriber;
@@ -38,14 +37,10 @@ impl Node {
         channel: &str,
         on_message: impl Fn(&[u8]) + Send + Sync + 'static,
     ) -> Result<Listening, NodeError> {
-        // Also subscribe to the legacy channel, on which old clients (commit c9ff9eb) send their
-        // notifications. Each channel gets a separate command, because the user may lack the ACL
-        // permission for either.
-        let channels = [channel, &channel.replace(NOTIFY_CHANNEL, CALL_CHANNEL)];
         self.within_connect_timeout(async {
             match (connection.channel.subscriber(), &connection.server) {
-                (Some(subscriber), _) => by_transport(subscriber, channels, on_message).await,
-                (None, Some(server)) => self.by_connection(server, channels, on_message).await,
+                (Some(subscriber), _) => by_transport(subscriber, channel, on_message).await,
+                (None, Some(server)) => self.by_connection(server, channel, on_message).await,
                 (None, None) => Err(NodeError::new("has no server to subscribe to")),
             }
         })
@@ -55,7 +50,7 @@ impl Node {
     async fn by_connection(
         &self,
         server: &redis::Client,
-        [new, old]: [&str; 2],
+        channel: &str,
         on_message: impl Fn(&[u8]) + Send + Sync + 'static,
     ) -> Result<Listening, NodeError> {
         let lost = Arc::new(Notify::new());
@@ -73,8 +68,7 @@ impl Node {
         let connector = &self.client.connector;
         let mut connection =
             connector.connect_for_pushes(&self.name, server, Arc::new(on_push)).await?;
-        let (old, new) = join(connection.clone().subscribe(old), connection.subscribe(new)).await;
-        new.or(old)?;
+        connection.subscribe(channel).await?;
         Ok(Box::pin(async move {
             lost.notified().await;
             drop(connection);
@@ -84,19 +78,12 @@ impl Node {
 
 async fn by_transport(
     subscriber: &dyn Subscriber,
-    [new, old]: [&str; 2],
+    channel: &str,
     on_message: impl Fn(&[u8]) + Send + Sync + 'static,
 ) -> Result<Listening, NodeError> {
-    let streams = match join(subscriber.subscribe(new), subscriber.subscribe(old)).await {
-        (Err(error), Err(_)) => return Err(error),
-        (new, old) => new.into_iter().chain(old),
-    };
-    // Stop listening on both channels when either stream ends. Otherwise waiters would rely on a
-    // channel that is gone.
-    let with_end = streams.map(|messages| messages.map(Some).chain(stream::iter([None])));
-    let mut messages = stream::select_all(with_end);
+    let mut messages = subscriber.subscribe(channel).await?;
     let listen = async move {
-        while let Some(Some(message)) = messages.next().await {
+        while let Some(message) = messages.next().await {
             on_message(&message);
         }
     };

@@ -143,6 +143,9 @@ async fn with_these_rights_in_addition_waiters_are_called() {
     let redlatch = as_locker(&server).build().expect("a client");
     let guard = redlatch.try_acquire("job:1", options()).await.expect("a free lock");
     assert_notified(&redlatch, &server, guard).await;
+
+    let denials = format!("{:?}", server.query::<redis::Value>(&["ACL", "LOG", "100"]));
+    assert!(!denials.contains("channel"), "{denials}");
 }
 
 /// A client that lacks an ACL permission for notifications polls instead.

@@ -20,8 +20,6 @@
 --@ IS_REPAIR     (FENCE_EXPIRY=='0')
 --@ HINTS         true
 --@ WAIT          false        no release in a batch joins a queue
---@ SINCE         false
---@ IS_LISTENER   false
 --@ ROLE_SCORE    0
 --@ NOW           clock()
 --

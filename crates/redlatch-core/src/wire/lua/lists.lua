@@ -12,9 +12,8 @@
 --@ KEEP      ARGV[6]  for how many ms the list counts
 --@ COUNT     ARGV[7]  the number of nodes
 --@ BY_NAMES  ARGV[8]  1 if the ids come from this client's addresses
---  0         ARGV[9]
---@ NAMES     ARGV[10]  a hash of those addresses
---  ids       ARGV[11] and on, of the nodes that have answered
+--@ NAMES     ARGV[9]  a hash of those addresses
+--  ids       ARGV[10] and on, of the nodes that have answered
 --
 --@ MAX_LISTS       16
 --@ MONTH_MS        2592000000  how long the settings are kept
@@ -29,7 +28,7 @@ local now = redis.call('TIME')[1] * 1000
 local function field(name) return string.match(' ' .. old, ' ' .. name .. '=(%S*)') end
 local lists, all = {}, old
 if field('nodes') and not field('list') then
-  -- Clients of commit 45a02a2 write only their own list, once an hour.
+  -- A client of commit 45a02a2 has stored this: only its own list, which it renewed once an hour.
   local at = now - MONTH_MS + redis.call('PTTL', SETTINGS)
   all = string.format(' list=%s/0/0/%s/%d/%d/', field('nodes'), field('ids'), at, at + FIRST_KEEP_MS)
 end
@@ -49,7 +48,7 @@ if not server then
 end
 local answer = string.format('server=%s now=%d %s guard=%s%s',
   server, now, head, field('restart_guard_ms') or '', table.concat(lists))
-local ids = {unpack(ARGV, 11)}
+local ids = {unpack(ARGV, 10)}
 local is_partial = #ids < (COUNT or 0) + 0
 table.sort(ids)
 ids = table.concat(ids, ',')
@@ -77,7 +76,7 @@ if GUARD and string.find(ids, field('id') or ' ', 1, true) then
   -- Spaces and slashes separate the fields.
   local name = string.gsub(string.sub(CLIENT, 1, 80), '[^%w.:()-]', '_')
   lists[place] = string.format('%s%s/%d/%d/_%s', own, rest, renewed, ends, name)
-  -- Clients of commit 45a02a2 read `nodes` and `ids`.
+  -- Format 1 has the fields `nodes` and `ids` beside the lists.
   redis.call('SET', SETTINGS, string.format('%s nodes=%s ids=%s restart_guard_ms=%s%s',
     head, COUNT, ids, GUARD, table.concat(lists)), 'PX', MONTH_MS)
 elseif new ~= old and NEW_ID ~= '' then

@@ -5,22 +5,20 @@
 --@ QUEUE        KEYS[2]  if the lock can have one
 --@ TOKEN        ARGV[1]
 --@ WAIT         ARGV[2]  how it waits, for how many ms its place counts, '/', since when; or 1
---@ SINCE        ARGV[3]  from a listener: since when it waits, in ms
 --
---@ IS_LISTENER  ARGV[3]
 --@ IS_READER    false
 --@ READERS      KEYS[3]  never used
 --@ ROLE_SCORE   0
 --@ NOW          clock()
 --
--- Released scripts ignore WAIT, and take a poller for a client that leaves. Returns {ACCEPTED}:
--- deleted, or queued if that was asked; or {REJECTED}. A poller gets the answer of peek.lua.
+-- Returns {ACCEPTED}: deleted, or queued if that was asked; or {REJECTED}. A poller gets the answer
+-- of peek.lua.
 
 local held = redis.call('GET', LOCK)
 -- The usual case: no client waits, not even this one. The token is compared because the lease may
 -- have ended, and the key may be another client's. The range is given as strings, which Redis does
 -- not have to format as floats.
-if held == TOKEN and WAIT == '1' and not SINCE and not (QUEUE and redis.call('ZRANGE', QUEUE, '0', '0')[1]) then
+if held == TOKEN and WAIT == '1' and not (QUEUE and redis.call('ZRANGE', QUEUE, '0', '0')[1]) then
   return {redis.call('DEL', LOCK)}
 end
 --@include release

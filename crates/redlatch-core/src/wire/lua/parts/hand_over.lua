@@ -22,9 +22,8 @@ for _ = 1, MAX_STEPS do
     remove(waiter)
   end
   if is_due and not polls and not listens(channel) then
-    -- The client is gone, or is of commit c9ff9eb with another channel. Neither removes its mark.
-    channel = CALL_CHANNEL .. client
-    is_due = listens(channel)
+    -- The client is gone, and will not remove its mark.
+    is_due = false
     redis.call('ZREM', QUEUE, UNUSED .. client)
   end
   if is_due then

@@ -11,9 +11,6 @@ if kind == LISTENS then
   -- from a script. Nobody listens to the second channel.
   local channel = NOTIFY_CHANNEL .. client
   if not listens(channel) or type(redis.pcall('PUBLISH', channel .. '-', '')) ~= 'number' then kind = POLLS end
-elseif not kind and IS_LISTENER then
-  -- A driver of an earlier release cannot poll.
-  kind, place_ms, since = LISTENS, PLACE_MS, SINCE
 end
 since = since and since + ROLE_SCORE
 -- A release shows that this client is not stopped, so it may get another reservation.

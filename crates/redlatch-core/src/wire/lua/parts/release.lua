@@ -16,7 +16,7 @@ if not waits and (has_left or done == ACCEPTED) then
   -- Only the last writer to leave lets readers in. A writer that waits behind too many readers to
   -- be seen keeps them out again when it next joins.
   if wanted() and type(first_writer()) ~= 'string' then redis.call('ZREM', QUEUE, WANTED) end
--- A driver of an earlier release that polls shows only by a second attempt that it waits (R19).
+-- A session without a queue position shows only by a second attempt that it waits (R19).
 elseif held == READERS_TOKEN and (waits or not kind and string.sub(TOKEN, ATTEMPT_AT) > '00000001') then
   keep_readers_out(tonumber(place_ms or PLACE_MS))
 end
