@@ -56,6 +56,7 @@ const PARTS: &[(&str, &[u8])] = parts![
     "standing",
     "store_fence",
     "undo",
+    "version",
 ];
 
 macro_rules! short_names {

@@ -44,7 +44,7 @@ macro_rules! script {
 //   the subscribers of one server (`pubsub.c` of Redis 7.0.15).
 
 /// Takes the key for a token and raises its fence number.
-pub const ACQUIRE: Script = script!("acquire.lua", "2f3eb6cb720d190eb7273fdad7f9d520e742c134");
+pub const ACQUIRE: Script = script!("acquire.lua", "cbb848627bbcda7f7d3a93d008ebb0b50b98a27f");
 /// Raises the fence number of a key that holds a token.
 pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de94df80");
 /// Extends the expiry of a key that holds a token.
@@ -63,7 +63,7 @@ pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b10
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
-    script!("acquire_several.lua", "e9e4092a54a29c20e85963c0661b3332e985d83f");
+    script!("acquire_several.lua", "a40e203451916f349fd49d6bfd357c21c2881326");
 /// [`SEAL`] for several keys.
 pub const SEAL_SEVERAL: Script =
     script!("seal_several.lua", "16003061287fc54ca798b6a96b5003895d13d881");

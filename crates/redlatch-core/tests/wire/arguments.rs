@@ -63,6 +63,16 @@ fn each_sha1_is_that_of_its_text() {
 }
 
 #[test]
+fn each_sha1_of_an_acquire_changes_with_the_other_scripts() {
+    let acquires = [ACQUIRE, ACQUIRE_SEVERAL];
+    let others: String =
+        all_scripts().filter(|it| !acquires.contains(it)).map(|it| it.text).collect();
+    let digest = sha1_smol::Sha1::from(others).digest().to_string();
+    let digest = format!("'{}'", &digest[..8]);
+    assert!(acquires.iter().all(|it| it.text.contains(&digest)), "version.lua needs {digest}");
+}
+
+#[test]
 fn scripts_are_shipped_without_comments_and_with_their_constants_filled_in() {
     for script in all_scripts() {
         assert!(!script.text.contains("--") && !script.text.contains("\n "), "{}", script.text);

@@ -18,6 +18,7 @@
 -- {REJECTED, ms until the key is free (-1: never), fence, time}; or {QUARANTINED, ms}. With hints,
 -- the first has the time or 0, and whether it had the token; the second adds the holder's digest.
 
+--@include version
 --@include restart_guard
 local held, proposal = redis.call('GET', LOCK), tonumber(PROPOSAL)
 -- Adding 0 raises an error if the stored fence is not a number.

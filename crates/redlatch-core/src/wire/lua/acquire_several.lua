@@ -14,6 +14,7 @@
 --
 --@ IS_REPAIR     (FENCE_EXPIRY=='0')  the holder writes its keys again (R22)
 
+--@include version
 --@include restart_guard
 local count, proposal = tonumber(COUNT), tonumber(PROPOSAL)
 local own, holder, longest, fence = 0, false, 0, 0
