@@ -139,6 +139,68 @@ fn the_reference_has_the_defaults_of_the_code() {
     }
 }
 
+#[test]
+fn the_limits_that_the_docs_repeat_are_those_of_the_code() {
+    use redlatch_core::wire::{Keys, batch};
+    use redlatch_core::{MAX_NODES, connecting, load, names, recipes, settings};
+
+    let grouped = |number: usize| format!("{},{:03}", number / 1_000, number % 1_000);
+    let attempts = load::MAX_ATTEMPTS_IN_FLIGHT;
+    let (name, lingering) = (grouped(Keys::MAX_NAME), grouped(load::MAX_LINGERING));
+    let in_worker = load::MAX_OPEN_REQUESTS * load::MAX_PIPELINE;
+    let elsewhere = grouped(load::MAX_FULL_REQUESTS * load::MAX_PIPELINE);
+
+    let limits = [
+        format!("| nodes | 1 to {MAX_NODES} |"),
+        format!("| 1 to {name} bytes"),
+        format!("| resources in one lock | {},", Keys::MAX),
+        format!("| permits of a semaphore | {} |", recipes::semaphore::MAX_PERMITS),
+        format!("its turn within {} ms", names::RESERVATION_MS),
+        format!("block new readers for up to {} s", names::PLACE_MS / 1_000),
+        format!("at most {attempts} acquires in flight"),
+        format!("`Overloaded` after {} min", load::MAX_ADMISSION.as_secs() / 60),
+    ];
+    let of_edge = [
+        format!("up to {attempts} attempts in flight"),
+        format!("up to {lingering} finished locks"),
+        format!("{in_worker} pending commands for each node, and other runtimes {elsewhere}"),
+    ];
+    let of_connect = [
+        format!("holds no lock for {} s", connecting::WORKER_IDLE.as_secs()),
+        format!("if {} other invocations", connecting::WORKER_INVOCATIONS),
+    ];
+    let of_options = [
+        format!("Default: {} s", settings::WAIT.as_secs()),
+        format!("about {} requests", settings::MAX_REQUESTS),
+        format!("at least every {} s", settings::MAX_POLL_DELAY.as_secs()),
+    ];
+    let of_problems = [
+        format!("takes 1 to {} resources", Keys::MAX),
+        format!("must have 1 to {} bytes", Keys::MAX_NAME),
+    ];
+    let of_builder =
+        [format!("up to {} commands", batch::MAX_LEN), format!("up to {lingering} finished locks")];
+
+    for (file, phrases) in [
+        ("docs/limits.md", &limits[..]),
+        ("crates/redlatch-wasm/npm/src/index.ts", &of_edge),
+        ("crates/redlatch-wasm/src/lib.rs", &of_edge),
+        ("crates/redlatch-wasm/npm/src/connect.ts", &of_connect),
+        ("crates/redlatch-wasm/npm/src/base/options.ts", &of_options),
+        ("crates/redlatch-wasm/npm/src/base/problem.ts", &of_problems),
+        ("crates/redlatch/src/builder.rs", &of_builder),
+        ("crates/redlatch-core/src/embed/endpoint.rs", &[format!("to {attempts} attempts")]),
+    ] {
+        let path = format!("{}/../{file}", env!("CARGO_MANIFEST_DIR"));
+        let source = std::fs::read_to_string(path).expect(file);
+        let words = source.split_whitespace().filter(|it| !["*", "///", "//!"].contains(it));
+        let text = words.collect::<Vec<_>>().join(" ");
+        for phrase in phrases {
+            assert!(text.contains(phrase), "{file} does not say: {phrase}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn the_recipes_run() {
     let code = include_str!("../../crates/redlatch/examples/recipes.rs");

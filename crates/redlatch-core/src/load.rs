@@ -23,7 +23,9 @@ mod window;
 
 use core::time::Duration;
 
-pub use self::policy::{FRESH, Lane, Link, Next, Policy, Sample, max_overtaken};
+pub use self::policy::{
+    FRESH, Lane, Link, MAX_ATTEMPTS_IN_FLIGHT, Next, Policy, Sample, max_overtaken,
+};
 #[cfg(feature = "alloc")]
 pub use self::window::{Slot, Ticket, Window};
 use crate::inspection::WRONG_TYPE;

@@ -123,7 +123,7 @@ impl Options {
     /// Sets how long a node may take to reply. Default: a tenth of the ttl, clamped to between 50
     /// ms and 500 ms.
     ///
-    /// On the edge, nodes behind HTTP get a third of the ttl, but at most 1.5 s. Slow nodes cause
+    /// Over HTTP and in Workers, nodes get a third of the ttl, but at most 1.5 s. Slow nodes cause
     /// no delay as long as a majority replies.
     #[must_use]
     pub const fn node_timeout(self, node_timeout: Duration) -> Self {

@@ -5,6 +5,8 @@ use core::time::Duration;
 
 use crate::time::{Instant, nanos};
 
+/// The most attempts that a client has in flight on sockets.
+pub const MAX_ATTEMPTS_IN_FLIGHT: u32 = 512;
 /// Only a call that has been queued for less than this may overtake others.
 ///
 /// With a higher limit, overtaking would start calls whose callers are about to time out. With a
@@ -437,7 +439,7 @@ impl Link {
         match self {
             // A node runs 512 acquires in 10 ms, so even a full window of `max` attempts completes
             // within the node timeout.
-            Self::Sockets => Bounds { probes: 8, min: 4, initial: 32, max: 512 },
+            Self::Sockets => Bounds { probes: 8, min: 4, initial: 32, max: MAX_ATTEMPTS_IN_FLIGHT },
             // Keep the window fixed at 64 attempts, whose commands fit into one request.
             Self::Pipelines => Bounds { probes: 16, min: 64, initial: 64, max: 64 },
             // An invocation of a Cloudflare Worker has at most six connections at a time, so

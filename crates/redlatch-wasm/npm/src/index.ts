@@ -28,7 +28,7 @@ export * from "./exports.js";
  * 4,096 failed attempts whose keys may block a majority. Further keys expire by their ttl. All
  * clients share these limits, and a Worker resets the count every ten minutes.
  *
- * A client has up to 256 attempts in flight, or 64 over HTTP and in Workers. Over HTTP, a Worker
+ * A client has up to 512 attempts in flight, or 64 over HTTP and in Workers. Over HTTP, a Worker
  * can have 128 pending commands for each node, and other runtimes 2,048. Without pipelines, each
  * command is a request. The requests to one hung node can then occupy all six connections that
  * Cloudflare allows a Worker, and calls fail.
