@@ -201,7 +201,7 @@ const bundles = [
     ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 77_800],
     ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 23_800],
     ["all that there is", 'export * from "redlatch"', {}, 90_800],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 83_700],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 82_900],
 ];
 
 for (const [what, code, options, max] of bundles) {
