@@ -62,6 +62,8 @@ pub(crate) fn source() -> String {
         ("MAX_RETRY_DELAY", Retry::MAX_DELAY.literal()),
         ("MAX_TTL", Ttl::LIMIT.as_duration().literal()),
         ("FENCE_RETENTION", wire::Dialect::FENCE_RETENTION.literal()),
+        ("MAX_KEYS", wire::Keys::MAX.literal()),
+        ("MAX_NAME", wire::Keys::MAX_NAME.literal()),
         ("MAX_NODES", MAX_NODES.literal()),
         ("LISTS_TIMEOUT", lists::TIMEOUT.literal()),
         ("LISTS_GRACE", lists::GRACE.literal()),

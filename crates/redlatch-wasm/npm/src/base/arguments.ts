@@ -1,5 +1,7 @@
 // Validates arguments at run time, for callers without type checking.
+import { MAX_KEYS, MAX_NAME, Problem } from "./constants.js";
 import { InvalidRequestError } from "./error.js";
+import { throwIfProblem } from "./problem.js";
 
 /** Returns `value` if it is a number from `min` to `max`. `what` names it in the error. */
 export function checkNumber(
@@ -20,19 +22,29 @@ export function checkNumber(
 
 /** Formats an invalid argument for an error message. */
 export function formatValue(value: unknown): string {
-    if (typeof value === "string") return `the text ${JSON.stringify(value)}`;
+    if (typeof value === "string") return `the text ${JSON.stringify(value.slice(0, MAX_NAME))}`;
     return typeof value === "bigint" ? `the BigInt ${value}n` : String(value);
 }
 
-/** Returns the validated resource names, given one string or a list of strings. */
-export function namesOf(resources: string | Iterable<string>): readonly string[] {
+/**
+ * Returns the validated resource names, given one string or a list of at most `max` strings.
+ *
+ * The module checks the exact limits, but only after the names have been copied for it. So refuse
+ * here what is certainly too large.
+ */
+export function namesOf(resources: string | Iterable<string>, max = MAX_KEYS): readonly string[] {
     let names: string[] = [];
     if (typeof resources === "string") names = [resources];
     else if (isIterable(resources)) names = [...resources];
 
     if (names.length === 0) throw new InvalidRequestError("name at least one resource");
+    if (names.length > max) throwIfProblem(Problem.Resources);
 
     for (const name of names) {
+        if (typeof name === "string" && name.length > MAX_NAME) {
+            throwIfProblem((names.indexOf(name) + 1) * Problem.Count + Problem.NameLength);
+        }
+
         // Reject lone surrogates. UTF-8 encoding replaces them all by the same character, so two
         // different names could become the same key.
         if (typeof name !== "string" || /\p{Surrogate}/u.test(name)) {
@@ -42,6 +54,13 @@ export function namesOf(resources: string | Iterable<string>): readonly string[]
         }
     }
     return names;
+}
+
+/** Throws if a prefix or a client's name is too long. `what` names it in the error. */
+export function checkLength(what: string, text: string | undefined): void {
+    if (text && text.length > MAX_NAME) {
+        throw new InvalidRequestError(`${what} must have at most ${MAX_NAME} characters`);
+    }
 }
 
 export function isIterable(value: unknown): value is Iterable<unknown> {

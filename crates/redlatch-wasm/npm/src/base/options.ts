@@ -1,5 +1,5 @@
 // The options that the application gives to a client, a lock or a job.
-import { checkOptions } from "./arguments.js";
+import { checkLength, checkOptions } from "./arguments.js";
 import type { TimeSource } from "./clock.js";
 import type { Signal } from "./node.js";
 
@@ -69,7 +69,7 @@ export interface LockOptions {
     readonly retryDelay?: readonly [min: number, max: number];
     /**
      * How long a node may take to reply. Default: a tenth of the ttl, but 50 ms to 500 ms. With
-     * nodes behind HTTP, a third of the ttl, but at most 1.5 s.
+     * nodes behind HTTP, and in Workers, a third of the ttl, but at most 1.5 s.
      */
     readonly nodeTimeout?: number;
     /** Grants the lock only if it then has more than this much time left. */
@@ -145,12 +145,13 @@ export function lacksWaitUntil(options: LockOptions): boolean {
     return !!options.releaseInBackground && !options.waitUntil;
 }
 
-/** Checks the names of a client's options, and returns its defaults for locks. @internal */
+/** Checks a client's options, and returns its defaults for locks. @internal */
 export function defaultsOf(options: ClientOptions): [name: string, value: unknown][] {
     const lockOptions: string[] = LOCK_OPTIONS.filter(
         (name) => name !== "shared" && name !== "signal",
     );
     checkOptions(options, [...CLIENT_OPTIONS, ...lockOptions]);
+    checkLength("`keyPrefix`", options.keyPrefix);
 
     return Object.entries(options).filter(([name]) => lockOptions.includes(name));
 }

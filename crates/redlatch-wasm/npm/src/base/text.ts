@@ -1,6 +1,12 @@
 // Converts between strings and the bytes that the module and the nodes use.
 import { END_OF_TEXT } from "./constants.js";
 
+/**
+ * The module gets at most this many characters of a text. No valid text is as long, but a node can
+ * reply with any value of an application. As an array of numbers, 50 MB would abort the process.
+ */
+const MAX_TEXT = 65_536;
+
 let encoder: TextEncoder | undefined;
 
 export function encode(text: string): Uint8Array<ArrayBuffer> {
@@ -8,11 +14,16 @@ export function encode(text: string): Uint8Array<ArrayBuffer> {
     return encoder.encode(text);
 }
 
+/** Encodes a string as an argument of the module, whose memory never shrinks. */
+export function encodeOne(text: string): Uint8Array {
+    return encode(text.slice(0, MAX_TEXT));
+}
+
 /** Encodes a list of strings as one argument of the module. */
 export function encodeAll(texts: readonly (string | undefined)[], prefix = ""): number[] {
     const bytes: number[] = [];
     for (const text of texts) {
-        const whole = prefix + (text ?? "");
+        const whole = prefix + `${text ?? ""}`.slice(0, MAX_TEXT);
 
         // For a short name, this loop is faster than the allocation in `TextEncoder`.
         const isPrintableAscii = /^[ -~]*$/.test(whole);

@@ -1,5 +1,5 @@
 // Reports which client holds a lock, for operators.
-import { namesOf } from "../base/arguments.js";
+import { checkLength, namesOf } from "../base/arguments.js";
 import { ASK_TIMEOUT, Content } from "../base/constants.js";
 import { hex } from "../base/text.js";
 import type { Client } from "../client/client.js";
@@ -15,9 +15,10 @@ const NAME_RETENTION_S = 2_592_000;
 
 /**
  * Publishes this client's name, which `holder` and `redlatch status` show while the client holds a
- * lock. The nodes keep the name for 30 days.
+ * lock. The name has at most 1,024 characters, and the nodes keep it for 30 days.
  */
 export async function announce(redlatch: Client, name: string): Promise<void> {
+    checkLength("a client's name", name);
     const context = await redlatch.ready();
     context.name = name;
 

@@ -7,6 +7,9 @@ import type { Client } from "../client/client.js";
 import type { Adopted } from "../lock/hold.js";
 import { Lock } from "../lock/lock.js";
 
+/** The CLI has the same limit. Eight names of the maximum length fit, however they are escaped. */
+const MAX_LEASE_LENGTH = 262_144;
+
 /**
  * A lock that was handed over. As JSON, it is what `redlatch acquire --json` prints. Anyone who has
  * it can release the lock, so keep it secret.
@@ -86,7 +89,8 @@ export async function adopt(
 function readLease(given: Lease | string): Lease {
     let lease: Partial<Lease> | null | undefined;
     try {
-        lease = typeof given === "string" ? parseLease(given.trim()) : given;
+        if (typeof given !== "string") lease = given;
+        else if (given.length <= MAX_LEASE_LENGTH) lease = parseLease(given.trim());
     } catch {
         // The invalid input is reported below.
     }

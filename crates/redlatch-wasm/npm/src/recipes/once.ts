@@ -1,6 +1,6 @@
 // Runs a job once, although many replicas of a program start it. The replicas compete for a lock
 // that is named after the run (contest.ts). The winner works, and marks the run as done (mark.ts).
-import { checkNumber, formatValue } from "../base/arguments.js";
+import { checkNumber, formatValue, namesOf } from "../base/arguments.js";
 import { Progress, RUN_SEPARATOR, WAIT_TOO_LONG } from "../base/constants.js";
 import { InvalidRequestError, traced } from "../base/error.js";
 import type { JobOptions } from "../base/options.js";
@@ -117,12 +117,13 @@ export async function isDone(
 /** Returns a run's lock name, which is the same on all replicas in any time zone. @internal */
 export function nameOf(job: string, run: string | number | Date): string {
     const isDate = run instanceof Date && !Number.isNaN(run.getTime());
-    if (isDate) return job + RUN_SEPARATOR + run.toISOString();
-    if (typeof run === "string" || Number.isFinite(run)) return job + RUN_SEPARATOR + run;
+    if (!isDate && typeof run !== "string" && !Number.isFinite(run)) {
+        throw new InvalidRequestError(
+            `a run must be a string, a number or a Date, and is ${formatValue(run)}`,
+        );
+    }
 
-    throw new InvalidRequestError(
-        `a run must be a string, a number or a Date, and is ${formatValue(run)}`,
-    );
+    return namesOf(job + RUN_SEPARATOR + (isDate ? run.toISOString() : run))[0] as string;
 }
 
 /** Returns the ttl of the winner's lock. Throws if the core rejects these durations. */

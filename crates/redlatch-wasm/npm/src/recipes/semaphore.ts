@@ -6,7 +6,7 @@
 // first calls search concurrently, and the others wait in a *line*.
 import * as constants from "../base/constants.js";
 import { onAbort } from "../base/abort.js";
-import { checkNumber, formatValue } from "../base/arguments.js";
+import { checkNumber, formatValue, namesOf } from "../base/arguments.js";
 import { Failure, PERMITS_OUT_OF_RANGE, PERMIT_SEPARATOR, StepKind } from "../base/constants.js";
 import {
     AcquireError,
@@ -86,6 +86,8 @@ export class Semaphore {
      * does.
      */
     async acquire(ttl: number, given: LockOptions = {}): Promise<Lock> {
+        // The last permit has the longest name.
+        namesOf(this.#locks.slice(-1));
         const { maxAttempts, ...options } = this.#redlatch.withDefaults(given, this.#locks);
         refuseShared(options);
 
