@@ -232,27 +232,17 @@ fn table(report: &HealthReport, diagnostics: &[Diagnostic<'_>]) -> String {
     let indent = node_width + GAP.len() + severity_width + GAP.len();
     let text_width = MAX_TABLE_WIDTH.saturating_sub(indent).max(MIN_TEXT_WIDTH);
     let line_break = format!("\n{}", " ".repeat(indent));
+    // Keep each word whole, so that users can copy a setting such as `maxmemory-policy`.
+    let wrapping = textwrap::Options::new(text_width)
+        .break_words(false)
+        .word_splitter(textwrap::WordSplitter::NoHyphenation);
 
     let mut table = String::new();
     for Row { node, severity, paragraphs } in &rows {
-        let lines: Vec<_> = paragraphs.iter().flat_map(|text| wrap(text, text_width)).collect();
+        let lines: Vec<_> =
+            paragraphs.iter().flat_map(|text| textwrap::wrap(text, &wrapping)).collect();
         let text = lines.join(&line_break);
         table += &format!("{node:node_width$}{GAP}{severity:severity_width$}{GAP}{text}\n");
     }
     table
-}
-
-/// Wraps a text into lines of at most `width` characters.
-fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= width => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            Some(_) | None => lines.push(word.to_owned()),
-        }
-    }
-    lines
 }

@@ -9,16 +9,18 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use std::{env, fs, thread};
 
+use axum::http::Request;
 use deadpool_postgres::tokio_postgres::types::FromSqlOwned;
 use deadpool_postgres::tokio_postgres::{self, Client, NoTls};
 use futures_util::future::{join, join_all};
+use hyper_util::client::legacy;
+use hyper_util::rt::TokioExecutor;
 use redlatch::{Builder, Redlatch};
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
 use redlatch_tests::Cluster;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const SERVICE: &str = env!("CARGO_BIN_EXE_redlatch-example-service");
@@ -100,13 +102,13 @@ impl Replica {
     /// Sends a request such as `GET /export`, and retries while the replica cannot get the lock.
     /// Returns the status, or `None` if the replica exits before it responds.
     async fn send(&self, request: &str) -> Option<u16> {
-        let request = format!("{request} HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n");
+        let (method, path) = request.split_once(' ').expect("a method and a path");
+        let url = format!("http://{}{path}", self.port.addr());
         loop {
-            let mut stream = TcpStream::connect(self.port.addr()).await.ok()?;
-            stream.write_all(request.as_bytes()).await.ok()?;
-            let mut response = String::new();
-            stream.read_to_string(&mut response).await.ok()?;
-            let status = response.split(' ').nth(1)?.parse().ok()?;
+            let client = legacy::Client::builder(TokioExecutor::new()).build_http();
+            let request = Request::builder().method(method).uri(&url).body(String::new());
+            let response = client.request(request.expect("a request")).await.ok()?;
+            let status = response.status().as_u16();
             // With these statuses, the service tells its callers to retry.
             if !matches!(status, 423 | 503) {
                 return Some(status);

@@ -2,11 +2,11 @@
 //!
 //! Other commands use this module to find the bundled adapters.
 
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
+use console::style;
 use redlatch_harness::live::adapter::check::{self, Mark, Point as RuleResult};
 use redlatch_harness::live::adapter::{AdapterCommand, adapters, folder as default_folder, native};
 use redlatch_harness::live::node::{Backend, Processes};
@@ -15,12 +15,6 @@ use super::{CommandLine, Error, Verdict, quote};
 
 /// How many servers `adapter check` starts without `--servers`.
 const DEFAULT_SERVERS: usize = 5;
-
-// ANSI codes for the labels that `adapter check` prints.
-const DIM: &str = "2";
-const RED: &str = "31";
-const GREEN: &str = "32";
-const YELLOW: &str = "33";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -173,10 +167,9 @@ fn check_adapter(args: &Check) -> Result<Verdict, Error> {
     say!("adapter check  {}  on {} servers", command.name, servers.len());
 
     let reply_timeout = Duration::from_secs(args.patience);
-    let use_colour = std::io::stdout().is_terminal();
     let mut worst = Verdict::Valid;
     let mut on_rule_checked = |result: &RuleResult| {
-        say!("{}", format_rule_result(result, use_colour));
+        say!("{}", format_rule_result(result));
         worst = worst.max(match result.mark {
             Mark::Ok | Mark::Note | Mark::Skipped => Verdict::Valid,
             Mark::Wrong => Verdict::Violation,
@@ -199,17 +192,15 @@ fn check_adapter(args: &Check) -> Result<Verdict, Error> {
 }
 
 /// Formats the result of checking one rule of the protocol.
-fn format_rule_result(result: &RuleResult, use_colour: bool) -> String {
-    let (label, code) = match result.mark {
-        Mark::Ok => ("ok", GREEN),
-        Mark::Note => ("note", YELLOW),
-        Mark::Skipped => ("-", DIM),
-        Mark::Wrong => ("FAILED", RED),
+fn format_rule_result(result: &RuleResult) -> String {
+    let label = match result.mark {
+        Mark::Ok => style("ok").green(),
+        Mark::Note => style("note").yellow(),
+        Mark::Skipped => style("-").dim(),
+        Mark::Wrong => style("FAILED").red(),
     };
-    let label = format!("{label:<6}");
-    let label = if use_colour { format!("\u{1b}[{code}m{label}\u{1b}[0m") } else { label };
 
-    let headline = format!("{label} {:<10} {}", result.name, result.rule);
+    let headline = format!("{label:<6} {:<10} {}", result.name, result.rule);
     match result.details.as_str() {
         "" => headline,
         details => format!("{headline}\n       {}", details.replace('\n', "\n       ")),

@@ -622,19 +622,7 @@ fn with_relative_links(card: &Scorecard, page: &Path) -> Scorecard {
     for cell in card.clients.iter_mut().flat_map(|client| &mut client.cells) {
         let Some(timeline) = &cell.timeline else { continue };
         let Ok(path) = Path::new(timeline).canonicalize() else { continue };
-        cell.timeline = Some(relative_link(&base, &path));
+        cell.timeline = pathdiff::diff_paths(path, &base).map(|link| link.display().to_string());
     }
     card
-}
-
-/// Returns the link from the folder `base` to `path`. Both are absolute.
-///
-/// For example, the link from `/a/b` to `/a/c/d.html` is `../c/d.html`.
-fn relative_link(base: &Path, path: &Path) -> String {
-    let shared = path.components().zip(base.components()).take_while(|(a, b)| a == b).count();
-    let up = base.components().skip(shared).map(|_| "..".to_owned());
-    let down = path.iter().skip(shared).map(|part| part.to_string_lossy().into_owned());
-
-    let parts: Vec<String> = up.chain(down).collect();
-    parts.join("/")
 }

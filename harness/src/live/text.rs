@@ -1,38 +1,10 @@
 //! Cleans up and shortens the output of other programs for reports.
 
-const ESCAPE: char = '\u{1b}';
-const BELL: char = '\u{7}';
-
-/// Removes the escape sequences for terminals, such as colors and links.
+/// Removes the escape sequences for terminals, such as colors and links, and the control characters
+/// other than white space.
 #[must_use]
 pub fn without_ansi(line: &str) -> String {
-    let mut plain = String::with_capacity(line.len());
-    let mut chars = line.chars().peekable();
-    while let Some(c) = chars.next() {
-        if c != ESCAPE {
-            plain.push(c);
-            continue;
-        }
-
-        match chars.next() {
-            // A control sequence has parameters, and then one final character: `ESC [ 1;31 m`.
-            Some('[') => {
-                while chars.next_if(|c| (' '..='?').contains(c)).is_some() {}
-                chars.next_if(|c| ('@'..='~').contains(c));
-            }
-            // A link or a title ends with a bell, or with the sequence `ESC \`.
-            Some(']') => {
-                while chars.next_if(|c| ![BELL, ESCAPE].contains(c)).is_some() {}
-                chars.next_if_eq(&BELL);
-            }
-            // `tput sgr0` also selects a character set: `ESC ( B`.
-            Some(' '..='/') => {
-                chars.next();
-            }
-            _ => {}
-        }
-    }
-    plain
+    anstream::adapter::strip_str(line).to_string()
 }
 
 /// Returns the words within the first `max_chars` characters, and `…` if there are more.
@@ -61,6 +33,7 @@ mod tests {
         ] {
             assert_eq!(without_ansi(text), "a [5m]", "{text:?}");
         }
+        assert_eq!(without_ansi("1 %\r\x1b[32m✓\x1b[0m\té"), "1 %\r✓\té");
     }
 
     #[test]

@@ -70,7 +70,7 @@ pub fn svg(run: &Run) -> Result<String, String> {
     for (number, panel) in PANELS.iter().enumerate() {
         draw(run, panel, number * (panel_height + 16), &mut out)?;
     }
-    let machine = run.machine.replace('&', "&amp;").replace('<', "&lt;");
+    let machine = quick_xml::escape::minimal_escape(&run.machine);
     text(&mut out, "s", 0, height - 6, &format!("{machine}. Made by `just bench`."));
     out.push_str("</svg>\n");
     Ok(out)

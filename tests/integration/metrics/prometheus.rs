@@ -1,17 +1,26 @@
 //! A real Prometheus scrapes a client, and returns data for every query of the dashboard.
 
+use std::error::Error;
 use std::fs;
+use std::future::ready;
 use std::io;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
+use http_body_util::BodyExt;
+use hyper::Response;
+use hyper::header::CONTENT_TYPE;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
 use redlatch_tests::{Cluster, client_builder, eventually, unique_resource};
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 use crate::Recorder;
 use crate::dashboard::queries;
@@ -48,27 +57,25 @@ impl Prometheus {
     }
 
     /// Runs an instant query. Returns an error while the server is not ready yet.
-    async fn query(&self, query: &str) -> io::Result<Value> {
-        let escaped: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let mut stream = TcpStream::connect(self.port.addr()).await?;
-        let request = format!("GET /api/v1/query?query={escaped} HTTP/1.0\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        let body = answer.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?.1;
-        Ok(serde_json::from_str(body)?)
+    async fn query(&self, query: &str) -> Result<Value, Box<dyn Error>> {
+        let query = utf8_percent_encode(query, NON_ALPHANUMERIC);
+        let url = format!("http://{}/api/v1/query?query={query}", self.port.addr());
+        let client = Client::builder(TokioExecutor::new()).build_http::<String>();
+        let body = client.get(url.parse()?).await?.collect().await?.to_bytes();
+        Ok(serde_json::from_slice(&body)?)
     }
 }
 
 /// Serves the current metrics of `recorder` in response to every request.
 async fn export(recorder: Recorder, listener: TcpListener) -> io::Result<()> {
+    let metrics = service_fn(|_| {
+        let response = Response::builder().header(CONTENT_TYPE, "text/plain; version=0.0.4");
+        ready(response.body(recorder.scrape().0))
+    });
     loop {
-        let (mut stream, _) = listener.accept().await?;
-        let mut request = [0; 4_096];
-        let _ = stream.read(&mut request).await?;
-        let body = recorder.scrape().0;
-        let head = "HTTP/1.0 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\n\r\n";
-        stream.write_all(format!("{head}{body}").as_bytes()).await?;
+        let stream = TokioIo::new(listener.accept().await?.0);
+        // Ignore an error: Prometheus abandons a scrape that takes too long.
+        let _ = http1::Builder::new().keep_alive(false).serve_connection(stream, metrics).await;
     }
 }
 

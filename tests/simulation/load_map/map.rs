@@ -348,13 +348,9 @@ fn peak_rate(outcomes: &[Outcome], end: Duration) -> f64 {
 
 /// Draws [`SAMPLE`] cells on three links, because each link costs a run to measure its capacity.
 fn sample(seed: u64, cells: Vec<Cell>) -> Vec<Cell> {
-    let mut state = seed;
-    // Knuth's linear congruential generator for MMIX.
-    let mut draw = |choices: usize| {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) as usize % choices
-    };
+    let mut random = fastrand::Rng::with_seed(seed);
+    // `Rng::usize` draws other numbers on wasm32, where the npm package gets its cells.
+    let mut draw = |choices: usize| random.u32(..choices as u32) as usize;
 
     let by_link: Vec<_> = cells.chunk_by(|one, other| one.link == other.link).collect();
     let links = [(); 3].map(|()| by_link[draw(by_link.len())]);

@@ -4,7 +4,7 @@
 //! `redlatch run -w 5 job ./backup` becomes `redlatch run --wait 5s job -- ./backup`. The result is
 //! only shown, never run.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 
 use clap::Parser;
 
@@ -55,9 +55,10 @@ fn suggest_with_program_at(args: &[OsString], index: usize) -> Option<String> {
     }
 
     // Skip the path by which redlatch was called: the tip uses its plain name.
-    let quoted_args: Vec<_> =
-        new_args.iter().skip(SUBCOMMAND_INDEX).map(|arg| shell_quote(arg)).collect();
-    Some(format!("{}: redlatch {}", reasons.join("; "), quoted_args.join(" ")))
+    let words: Vec<_> =
+        new_args.iter().skip(SUBCOMMAND_INDEX).map(|arg| arg.to_string_lossy()).collect();
+    let command_line = shlex::try_join(words.iter().map(AsRef::as_ref)).ok()?;
+    Some(format!("{}: redlatch {command_line}", reasons.join("; ")))
 }
 
 /// A rewritten command line, with the reason for each change.
@@ -104,15 +105,4 @@ fn replace_flock_flags(args: &[OsString]) -> Correction {
 fn with_unit(time: &str) -> String {
     let is_number = time.ends_with(|last: char| last.is_ascii_digit());
     if is_number { format!("{time}s") } else { time.to_owned() }
-}
-
-/// Quotes an argument for a shell, if necessary.
-fn shell_quote(arg: &OsStr) -> String {
-    let arg = arg.to_string_lossy();
-    let is_plain = |c: char| c.is_alphanumeric() || "-_./:=@%+,".contains(c);
-    if !arg.is_empty() && arg.chars().all(is_plain) {
-        return arg.into_owned();
-    }
-
-    format!("'{}'", arg.replace('\'', r"'\''"))
 }

@@ -83,20 +83,15 @@ fn names_of_the_library_s_own_keys_are_rejected() {
 
 /// Generates names of random bytes, some of them with many braces.
 fn random_names(count: usize) -> Vec<Vec<u8>> {
-    let mut state = 0x5EED_u64;
-    println!("seed {state:#x}");
-    let mut next = move || {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) as usize
-    };
+    let mut random = fastrand::Rng::with_seed(0x5EED);
+    println!("seed {:#x}", random.get_seed());
     (0..count)
         .map(|index| {
-            let len = 1 + next() % 24;
+            let len = random.usize(1..=24);
             let alphabet: &[u8] = if index % 2 == 0 { b"{}ab:" } else { b"" };
             let mut byte = || match alphabet {
-                [] => next() as u8,
-                letters => letters[next() % letters.len()],
+                [] => random.u8(..),
+                letters => letters[random.usize(..letters.len())],
             };
             (0..len).map(|_| byte()).collect()
         })

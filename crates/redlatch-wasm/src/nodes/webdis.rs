@@ -2,11 +2,18 @@
 
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use js_sys::{Array, JSON, Math};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use wasm_bindgen::prelude::*;
 
 use super::http::{Page, Proxy, get, value};
 use super::{Node, NodeError, Value};
+
+/// Every byte that Webdis could misread, which would change a key or a script. For example, `/`
+/// separates arguments, `?` ends them, `+` is a space, and a final `.txt` selects a format. See
+/// `cmd_run`, `decode_uri` and `cmd_select_format` in `src/cmd.c` of Webdis 0.1.23.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 
 /// A node behind Webdis 0.1.20 or newer.
 ///
@@ -58,7 +65,7 @@ impl Webdis {
     #[must_use]
     pub fn login(mut self, user: impl AsRef<str>, password: impl AsRef<str>) -> Self {
         let pair = format!("{}:{}", user.as_ref(), password.as_ref());
-        let credentials = base64(pair.as_bytes());
+        let credentials = BASE64_STANDARD.encode(pair);
         self.proxy.authorization = Some(format!("Basic {credentials}"));
         self.proxy.secrets = vec![credentials, password.as_ref().into()];
         self
@@ -75,7 +82,8 @@ impl Node for Webdis {
         async move {
             crate::engine::check().map_err(|why| NodeError::new(why).denied())?;
             let name = command.first().map(|name| String::from_utf8_lossy(name).into_owned());
-            let body: Vec<_> = command.iter().map(|arg| escape(arg)).collect();
+            let body: Vec<_> =
+                command.iter().map(|arg| percent_encode(arg, ESCAPED).to_string()).collect();
             // Give the JSONP callback a random name, which `unwrap` uses to match the response to
             // this request. With a counter, a cached response to another client could have the same
             // name.
@@ -135,37 +143,4 @@ fn reply(proxy: &Proxy, json: &JsValue, name: &str) -> Result<Value, NodeError> 
         }
         Some((None, _)) | None => value(&result),
     }
-}
-
-/// Encodes `bytes` as Base64 without `btoa`, so that a node can be created where there is no
-/// JavaScript.
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let byte = |index| chunk.get(index).copied().map_or(0, usize::from);
-        let bits = (byte(0) << 16) | (byte(1) << 8) | byte(2);
-        for index in 0..4 {
-            let digit = DIGITS[(bits >> (18 - 6 * index)) % 64];
-            text.push(if index <= chunk.len() { digit.into() } else { '=' });
-        }
-    }
-    text
-}
-
-/// Escapes every byte that Webdis could misread, which would change a key or a script. For example,
-/// `/` separates arguments, `?` ends them, `+` is a space, and a final `.txt` selects a format. See
-/// `cmd_run`, `decode_uri` and `cmd_select_format` in `src/cmd.c` of Webdis 0.1.23.
-fn escape(arg: &[u8]) -> String {
-    let mut escaped = String::with_capacity(arg.len() * 2);
-    for byte in arg {
-        match byte {
-            b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' | b'_' | b'-' => {
-                escaped.push(char::from(*byte))
-            }
-            _ => escaped.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    escaped
 }

@@ -16,6 +16,10 @@ use super::guess::{Arguments, Role, Scripts, is_redlatch_record, is_script, is_t
 use crate::live::inject::is_reading;
 use crate::live::proxy::Command;
 
+/// A pattern in which `*` stands for any text. The wildcard for one character is NUL, which no
+/// command line can contain, so `?` stands for itself.
+type Pattern = wildmatch::WildMatchPattern<'*', '\0'>;
+
 /// The maximum number of remembered tokens, which bounds memory if a test suite fills a cache.
 const MAX_TOKENS: usize = 200_000;
 
@@ -42,7 +46,7 @@ pub(super) enum Evidence {
 #[derive(Debug, Default)]
 pub(super) struct Roles {
     /// Patterns for the keys of locks. If there are any, they replace the automatic detection.
-    patterns: Vec<String>,
+    patterns: Vec<Pattern>,
     /// The class of each key. `Unknown` is not stored, because a cache may have any number of keys.
     classes: BTreeMap<String, Class>,
     scripts: Scripts,
@@ -70,7 +74,8 @@ impl Write {
 
 impl Roles {
     pub(super) fn new(patterns: &[String]) -> Self {
-        Self { patterns: patterns.to_vec(), ..Self::default() }
+        let patterns = patterns.iter().map(|text| Pattern::new(text)).collect();
+        Self { patterns, ..Self::default() }
     }
 
     /// Updates the classification of the keys from `command`. Returns the command's key if that key
@@ -95,7 +100,7 @@ impl Roles {
     /// Classifies each of `keys` that matches one of `self.patterns` as a presumed lock. Returns
     /// the first matching key, or `None` if no key matches.
     fn record_matching_keys(&mut self, mut keys: Vec<String>) -> Option<String> {
-        keys.retain(|key| self.patterns.iter().any(|pattern| matches_pattern(pattern, key)));
+        keys.retain(|key| self.patterns.iter().any(|pattern| pattern.matches(key)));
         for key in &keys {
             self.classes.insert(key.clone(), Class::PresumedLock);
         }
@@ -229,16 +234,6 @@ impl Roles {
     }
 }
 
-/// Returns `true` if `key` matches `pattern`, in which `*` stands for any text.
-fn matches_pattern(pattern: &str, key: &str) -> bool {
-    let Some((prefix, after_star)) = pattern.split_once('*') else { return pattern == key };
-    let Some(rest) = key.strip_prefix(prefix) else { return false };
-
-    // Let the star stand for each possible length. `get` skips those that split a character.
-    let mut suffixes = (0..=rest.len()).filter_map(|length| rest.get(length..));
-    suffixes.any(|suffix| matches_pattern(after_star, suffix))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -262,6 +257,7 @@ mod tests {
             ("", "EVAL 'exists'set'px'xadd' 1 k token; EVAL 'del'xadd' 1 k token"),
             ("", "EVAL; EVAL 'del' 9 k; SET"),
             ("a:*:z b", "SET k token NX; INCR a:é:z!; SET b 0!; SET bb token NX"),
+            ("a? [b] c*d", "SET a? 0!; SET ab 0; SET [b] 0!; SET b 0; SET c*xd 0!; SET cd 0!"),
             ("*", "AUTH s3cret; HELLO 3"),
         ] {
             let patterns: Vec<_> = patterns.split_whitespace().map(String::from).collect();

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use quick_xml::escape::escape;
+
 use super::{Cell, Scorecard, Status, footnote};
 use crate::live::scenario::SCENARIOS;
 
@@ -76,9 +78,9 @@ fn write_cell(cell: &Cell, out: &mut String) {
         Status::Failed => "failed",
         Status::Untested => "none",
     };
-    let _ = write!(out, "<td class={class} title=\"{}\">", escape(&tooltip(cell)));
+    let _ = write!(out, "<td class={class} title=\"{}\">", escape(tooltip(cell)));
 
-    let text = escape(&cell.text());
+    let text = escape(cell.text());
     let _ = match &cell.timeline {
         Some(timeline) => write!(out, "<a href=\"{}\">{text}</a>", escape(timeline)),
         None => write!(out, "{text}"),
@@ -105,8 +107,4 @@ fn tooltip(cell: &Cell) -> String {
         let _ = write!(text, "\n{why_untested}");
     }
     text
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }

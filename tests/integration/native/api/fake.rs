@@ -1,5 +1,6 @@
 //! Runs the same random steps on `Redlatch::fake` and on Redis, and compares the results.
 
+use fastrand::Rng;
 use redlatch::{Error, Guard, LockState, NodeState, Redlatch};
 use redlatch_tests::Cluster;
 
@@ -28,17 +29,6 @@ enum Outcome {
     Nothing,
 }
 
-/// A seeded random generator, so that both clients run the same steps.
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from(self.0 >> 33).expect("31 bits") % sides
-    }
-}
-
 /// A client under test, with the locks that it holds.
 struct TestClient {
     redlatch: Redlatch,
@@ -52,9 +42,10 @@ impl TestClient {
         Self { redlatch, held: Vec::new(), fences: [0; 2] }
     }
 
-    async fn step(&mut self, dice: &mut Dice) -> Outcome {
-        let (action, subject, fenced) = (dice.roll(8), dice.roll(SUBJECTS.len()), dice.roll(3));
-        let which = dice.roll(self.held.len().max(1));
+    async fn step(&mut self, dice: &mut Rng) -> Outcome {
+        let (action, subject, fenced) =
+            (dice.usize(..8), dice.usize(..SUBJECTS.len()), dice.usize(..3));
+        let which = dice.usize(..self.held.len().max(1));
         match action {
             0..=3 => self.acquire(subject, fenced > 0).await,
             4 => match self.held.get(which) {
@@ -121,7 +112,7 @@ async fn the_nodes_of_a_fake_answer_as_redis_does() {
             loaded.unwrap_or_else(|error| panic!("{node}: {error}"));
         }
         let mut fake = TestClient::new(fake);
-        let mut dice = (Dice(seed), Dice(seed));
+        let mut dice = (Rng::with_seed(seed), Rng::with_seed(seed));
         let (mut grants, mut refusals) = (0, 0);
         for step in 0..STEPS {
             let expected = real.step(&mut dice.0).await;

@@ -1,16 +1,21 @@
 //! Tests a client in faulty deployments: lists of servers that differ, and proxies that misbehave.
 
 use std::collections::VecDeque;
+use std::error::Error;
 use std::fmt::Display;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, Uri};
+use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -120,8 +125,8 @@ async fn forget_connections(links: &[Link]) {
     }
 }
 
-/// How many bytes of an HTTP request the mock Webdis proxy reads. Lua scripts take a few kilobytes.
-const MAX_REQUEST_BYTES: u64 = 1 << 20;
+/// The largest request body that the mock Webdis proxy accepts. Lua scripts take a few kilobytes.
+const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// Lets one client take a lock through Webdis-style proxies, which then replay their responses to a
 /// second client.
@@ -199,14 +204,25 @@ impl Proxy {
     async fn serve(self: Arc<Self>, listener: TcpListener) {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
-            connections.spawn(self.clone().handle_request(stream));
+            let proxy = self.clone();
+            let service = service_fn(move |request| proxy.clone().handle_request(request));
+            // `half_close` lets a client shut down its side of the connection after its request.
+            let connection = http1::Builder::new()
+                .keep_alive(false)
+                .half_close(true)
+                .serve_connection(TokioIo::new(stream), service);
+            connections.spawn(connection);
         }
     }
 
     /// Handles one request. The node always runs the command, even if the response is replaced.
-    async fn handle_request(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
-        let request = read_request(&mut stream).await?;
-        let mut response = self.execute(&request);
+    async fn handle_request(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Response<String>, Box<dyn Error + Send + Sync>> {
+        let (head, body) = request.into_parts();
+        let body = Limited::new(body, MAX_BODY_BYTES).collect().await?.to_bytes();
+        let mut response = self.execute(&head.uri, str::from_utf8(&body)?);
 
         let mut recorded = self.recorded.lock().await;
         if self.is_replaying.load(Ordering::Relaxed) {
@@ -217,17 +233,13 @@ impl Proxy {
             recorded.push_back(response.clone());
         }
 
-        let length = response.len();
-        let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}");
-        stream.write_all(format!("{head}\r\n\r\n{response}").as_bytes()).await
+        Ok(Response::new(response))
     }
 
     /// Runs the Redis command in the request's body, or in its path if the body is empty. Returns
     /// the response that Webdis would send.
-    fn execute(&self, request: &Request) -> String {
-        let Request { target, body } = request;
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let command = if body.is_empty() { path.trim_start_matches('/') } else { body };
+    fn execute(&self, uri: &Uri, body: &str) -> String {
+        let command = if body.is_empty() { uri.path().trim_start_matches('/') } else { body };
         let decoded: Vec<_> =
             command.split('/').map(|arg| percent_decode_str(arg).decode_utf8_lossy()).collect();
         let args: Vec<&str> = decoded.iter().map(|arg| &**arg).collect();
@@ -241,40 +253,13 @@ impl Proxy {
 
         // Support JSONP: if the request names a callback, wrap the response in that name. A client
         // can use the name to check that a response belongs to its request.
+        let query = uri.query().unwrap_or_default();
         let mut parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
         match parameters.find(|(name, _)| matches!(*name, "callback" | "jsonp")) {
             Some((_, callback)) => format!("{callback}({response});\n"),
             None => response.to_string(),
         }
     }
-}
-
-struct Request {
-    /// The path and the query.
-    target: String,
-    body: String,
-}
-
-async fn read_request(stream: &mut TcpStream) -> io::Result<Request> {
-    let mut reader = BufReader::new(stream.take(MAX_REQUEST_BYTES));
-    let mut head = String::new();
-    // Read lines into `head` until the empty line that ends the headers. `read_line` returns the
-    // length of the line that it has read.
-    while reader.read_line(&mut head).await? > "\r\n".len() {}
-
-    let length = content_length(&head).unwrap_or(0);
-    let mut body = String::new();
-    reader.take(length).read_to_string(&mut body).await?;
-
-    // The head begins with `METHOD TARGET VERSION`.
-    let target = head.split(' ').nth(1).ok_or(io::ErrorKind::InvalidData)?;
-    Ok(Request { target: target.to_owned(), body })
-}
-
-fn content_length(head: &str) -> Option<u64> {
-    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-    let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"))?;
-    value.trim().parse().ok()
 }
 
 /// Encodes a Redis reply as Webdis does.
