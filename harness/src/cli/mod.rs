@@ -49,6 +49,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use redlatch_harness::live::command_line::{CommandLine, quote};
+use redlatch_harness::live::file::read_text;
 use redlatch_harness::report::CaseResult;
 
 /// The time between two frames of a spinner.
@@ -194,17 +195,8 @@ pub(crate) fn read<T, E: Display>(
     parse: fn(&str) -> Result<T, E>,
 ) -> Result<T, Error> {
     let name = path.display();
-    let text = fs::read_to_string(path).map_err(|error| {
-        if error.kind() == io::ErrorKind::InvalidData {
-            format!("cannot read {name}: save it as UTF-8")
-        } else {
-            format!("cannot read {name}: {error}")
-        }
-    })?;
-
-    // Some editors begin a file with a byte order mark.
-    let text = text.trim_start_matches('\u{feff}');
-    Ok(parse(text).map_err(|error| format!("{name}: {error}"))?)
+    let text = read_text(path).map_err(|error| format!("cannot read {name}: {error}"))?;
+    Ok(parse(&text).map_err(|error| format!("{name}: {error}"))?)
 }
 
 /// Writes a file, and creates its folder.

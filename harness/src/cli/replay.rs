@@ -4,7 +4,6 @@
 //! `plan.json` has the run's workload and faults, and `replay.txt` has a command line that repeats
 //! the run.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
@@ -62,7 +61,8 @@ fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
     let plan_file = folder.join(PLAN_FILE);
     let command_file = folder.join(COMMAND_FILE);
     // Treat a missing `replay.txt` as empty. The plan then runs without saved flags.
-    let saved_command = fs::read_to_string(&command_file).unwrap_or_default();
+    let saved_command =
+        if command_file.exists() { read(&command_file, str::parse)? } else { String::new() };
 
     if plan_file.exists() && !needs_original_subcommand(&saved_command) {
         // Enable each flag if it is given now, or was saved with the run.

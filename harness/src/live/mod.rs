@@ -18,6 +18,8 @@ pub mod campaign;
 #[doc(hidden)]
 pub mod command_line;
 mod cues;
+#[doc(hidden)]
+pub mod file;
 mod finding;
 mod host;
 mod inject;

@@ -6,6 +6,7 @@ mod client_clock;
 mod command;
 mod commands;
 mod embedded;
+mod files;
 mod judge;
 mod library;
 mod rehearse;

@@ -10,6 +10,8 @@ use std::{env, fs, io};
 
 use serde::Deserialize;
 
+use crate::live::file::read_text;
+
 /// The command that starts one client.
 #[derive(Clone, Debug)]
 pub struct AdapterCommand {
@@ -90,7 +92,7 @@ pub fn adapters(folder: &Path) -> Result<Vec<AdapterCommand>, ManifestError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).map_err(io)? {
         let folder = entry.map_err(io)?.path();
-        if folder.join("adapter.toml").is_file() {
+        if folder.join("adapter.toml").exists() {
             found.push(AdapterCommand::load(&folder)?);
         }
     }
@@ -139,7 +141,7 @@ impl AdapterCommand {
         let unreadable = |error| ManifestError::Io(path.clone(), error);
 
         let folder = folder.canonicalize().map_err(unreadable)?;
-        let text = fs::read_to_string(&path).map_err(unreadable)?;
+        let text = read_text(&path).map_err(unreadable)?;
         let manifest: Manifest =
             toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
 
