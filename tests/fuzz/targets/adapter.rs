@@ -4,12 +4,15 @@
 
 #[path = "../../../harness/src/live"]
 mod live {
+    pub(crate) use crate::secrets;
     pub mod text;
 }
 #[path = "../../../harness/src/live/adapter/protocol.rs"]
 mod protocol;
 #[path = "../../../harness/src/live/adapter/redact.rs"]
 mod redact;
+#[path = "../../../harness/src/live/secrets.rs"]
+mod secrets;
 
 libfuzzer_sys::fuzz_target!(|line: &str| {
     if let Ok(protocol::Line::Reply { body: protocol::Body::Done(fields), .. }) =
