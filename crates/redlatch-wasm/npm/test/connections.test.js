@@ -337,21 +337,16 @@ test("a subscription of node-redis that ends while it connects leaves no connect
 });
 
 test("a client finds the scripts that are loaded while it runs", async () => {
-    const [current, sent] = [new Set(), []];
     let isLoaded = false;
-    const send = async ([command, script, keys, ...rest]) => {
+    const send = async ([command, , , ...rest]) => {
         if (command === "EVAL") throw new Error("NOPERM no right to the 'eval' command");
-        if (keys === "0") throw new Error(isLoaded ? "ERR no keys" : "NOSCRIPT");
-        if (sent.push(script) === 1) current.add(script);
-        if (current.has(script) && !isLoaded) throw new Error("NOSCRIPT");
+        if (!isLoaded) throw new Error("NOSCRIPT");
         return rest.length > 5 ? [1, 1] : [1];
     };
     const redlatch = new Redlatch([{ send, prefersHashes: true }], { acceptOtherNodes: true });
-    const usesCurrent = () => redlatch.using("job", DAY, () => current.has(sent.at(-1)));
-    assert.deepEqual([await usesCurrent(), (block(30_000), await usesCurrent())], [false, false]);
+    await assert.rejects(redlatch.using("job", DAY, assert.fail), /run `redlatch load-scripts`/);
     isLoaded = true;
-    block(30_000);
-    assert.deepEqual([await usesCurrent(), await usesCurrent()], [false, true]);
+    assert.equal(await redlatch.using("job", DAY, () => "ran"), "ran");
 });
 
 test("errors name the node, the holder and a refused login, and show no password", async (t) => {
