@@ -2,7 +2,7 @@
 export type { Inspection, NodeSighting } from "./client/inspection.js";
 export type { Work } from "./client/work.js";
 export type { TimeSource } from "./base/clock.js";
-export { AcquireError, AtRiskError, BlockedError, ContendedError, DeadlineExceededError, InvalidRequestError, LostError, NoQuorumError, NodeError, OtherNodesError, OverloadedError, QuarantinedError, RedlatchError, TooLateError, UnconfirmedError, type Vote, } from "./base/error.js";
+export { AcquireError, AtRiskError, BlockedError, ContendedError, DeadlineExceededError, InvalidRequestError, LostError, NoQuorumError, NodeError, OverloadedError, QuarantinedError, RedlatchError, TooLateError, UnconfirmedError, type Vote, } from "./base/error.js";
 export { type Holder, announce, holder } from "./recipes/holder.js";
 export { lead } from "./recipes/lead.js";
 export { type Lease, adopt, handOver } from "./recipes/lease.js";

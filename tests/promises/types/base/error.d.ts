@@ -27,9 +27,6 @@ export declare class BlockedError extends AcquireError {
 export declare class OverloadedError extends AcquireError {
     readonly name = "OverloadedError";
 }
-export declare class OtherNodesError extends AcquireError {
-    readonly name = "OtherNodesError";
-}
 export declare class NoQuorumError extends AcquireError {
     readonly name = "NoQuorumError";
 }
