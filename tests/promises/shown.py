@@ -1,8 +1,8 @@
 """Decides which Rust items are promised: those that the docs show.
 
 The whole rustdoc of the two drivers counts. A type or function of another crate is shown if a page
-or an example names it together with its crate and module, or if a shown item takes or returns it.
-Its fields and methods count if the docs name them, and its variants always.
+or an example imports it or names its path, or if a shown item takes or returns it. Its fields and
+methods count if a page or an example about that crate names them, and its variants always.
 """
 
 import re
@@ -21,18 +21,22 @@ SESSION = "crates/redlatch-core/src/session.rs"
 
 def only_shown(facts: list[str], tree: Path) -> list[str]:
     """Drops the facts about items that the docs of this tree do not show."""
-    sources = [set(re.findall(r"\w+", code)) for code in shown_code(tree)]
-    words = set().union(*sources)
-    paths = {fact: path for fact in facts if (path := PATH.match(fact))}
-    items = {
-        path.group(1, 2)
-        for path in paths.values()
-        if any(source >= {*path[1].split("::"), path[2]} for source in sources)
+    sources = list(shown_code(tree))
+    named = {pair for code in sources for pair in parents_and_names(code)}
+    # The manual calls the core `Endpoint`.
+    members = {
+        (crate, member)
+        for code in sources
+        for crate in set(re.findall(r"redlatch_\w+", code.replace("`Endpoint`", "redlatch_core")))
+        for member in re.findall(r"(?:\.|::|`|fn |const |type )(\w+)", code)
     }
 
+    paths = {fact: path for fact in facts if (path := PATH.match(fact))}
+    items = {it.group(1, 2) for it in paths.values() if (it[1].split("::")[-1], it[2]) in named}
+
     def is_shown(path: re.Match[str]) -> bool:
-        member = path[3]
-        is_named = member is None or member in words or re.match("[A-Z][a-z]", member)
+        crate, member = path[1].partition("::")[0], path[3]
+        is_named = member is None or (crate, member) in members or re.match("[A-Z][a-z]", member)
         return path.group(1, 2) in items and bool(is_named)
 
     # A signature has no modules, so look for its types beside the item, and in the crate's root.
@@ -40,13 +44,20 @@ def only_shown(facts: list[str], tree: Path) -> list[str]:
         reached = {
             (module, name)
             for fact, path in paths.items()
-            if is_shown(path)
+            if is_shown(path) and " has " not in fact
             for name in re.findall(r"\b[A-Z]\w+", fact[path.end() :])
             for module in (path[1], path[1].partition("::")[0])
         }
         if reached <= items:
             return [fact for fact in facts if fact not in paths or is_shown(paths[fact])]
         items |= reached
+
+
+def parents_and_names(code: str) -> Iterator[tuple[str, str]]:
+    """Yields `(a, b)` for each `a::b`, and for each name in `a::{b, c}`."""
+    yield from re.findall(r"(?=\b(\w+)::(\w+))", code)
+    for parent, names in re.findall(r"(\w+)::\{(.*?)\}", code, re.DOTALL):
+        yield from ((parent, name) for name in re.findall(r"\w+", names))
 
 
 def shown_code(tree: Path) -> Iterator[str]:

@@ -5,6 +5,7 @@
 `X is that of CRATE` also stands for the facts of that crate's item with the same name.
 """
 
+import itertools
 import json
 import os
 import re
@@ -73,32 +74,35 @@ def missing(released: list[str], today: list[str]) -> list[str]:
     return sorted(set(single(released)) - set(single(today)))
 
 
-def unexplained(gone: list[str], changelog: str) -> list[str]:
+def breaks(released: list[str], today: list[str], changelog: str) -> list[str]:
     """Returns the missing facts for which the newest version of the changelog has no upgrade step.
 
-    A step has to name, in backticks, the item that has changed, or a missing item that contains it.
+    A step has to name, in backticks, the item that has changed, or a removed item that contains it.
     """
     newest = changelog.split("\n## ")[1]
     steps = "".join(re.findall(r"^### Upgrade from .*\n((?:(?!#).*\n)*)", newest, re.MULTILINE))
     named = set(re.findall(r"[\w-]+", " ".join(re.findall(r"`(.*?)`", steps))))
+    existing = {path for fact in today for path in paths_of(fact)}
 
-    explained = [fact for fact in gone if name_of(fact) in named]
-    owners = tuple(path_of(fact) + end for fact in explained for end in ("::", " has "))
-    return [fact for fact in gone if fact not in explained and not fact.startswith(owners)]
+    def has_step(fact: str) -> bool:
+        removed = [path for path in paths_of(fact) if path not in existing]
+        return any(name_of(it) in named for it in [fact, *removed])
+
+    return [fact for fact in missing(released, today) if not has_step(fact)]
 
 
-def path_of(fact: str) -> str:
-    """Cuts the signature off a fact about a Rust item."""
-    path = re.match(r"\w+(::\w+)+(?![\w:]* has )", fact)
-    return path[0] if path else fact
+def paths_of(fact: str) -> list[str]:
+    """Returns the path of the item that a fact is about, after those of its parents."""
+    path = re.match(r"\w+(::\w+)+|npm \w+", fact)
+    return list(itertools.accumulate(path[0].split("::"), "{}::{}".format)) if path else []
 
 
 def name_of(fact: str) -> str:
-    """Returns the name that a user knows: of a method, a flag, a field of JSON, or an exit code."""
-    subject, _, part = path_of(fact).partition(" has ")
+    """Returns the name that users know: of an item, a trait, a flag, a field or an exit code."""
+    subject, _, part = fact.partition(" has ")
     if part.startswith("."):
-        return re.findall(r"\w+", part)[0]
-    return re.findall(r"[\w-]+", part or subject)[-1]
+        return str(re.findall(r"\w+", part)[0])
+    return str(re.findall(r"[\w-]+", part or [subject, *paths_of(subject)][-1])[-1])
 
 
 def run(*command: object, stdin: str = "") -> subprocess.CompletedProcess[str]:

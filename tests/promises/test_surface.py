@@ -30,22 +30,24 @@ class Surface(unittest.TestCase):
         )
 
     def test_each_break_has_its_upgrade_step(self):
-        breaks = surface.unexplained(surface.missing(self.released, self.today), CHANGELOG)
+        breaks = surface.breaks(self.released, self.today, CHANGELOG)
         self.assertFalse(len(breaks), "\n".join(["the changelog has no step for:", *breaks]))
 
     def test_a_rename_is_a_break_until_an_upgrade_step_names_it(self):
-        names = "try_acquire poll_action LeaseView --max-hold renewUpTo valid_until_ms"
+        names = "try_acquire poll_action LeaseView --keep-nodes renewUpTo valid_until_ms"
         for name in names.split():
-            changed = [re.sub(rf"{name}\b", "other", fact) for fact in self.released]
-            gone = [it for it in surface.missing(self.released, changed) if "(" not in it]
-            gone = gone or surface.missing(self.released, changed)
+            # Other items keep the name in their signatures.
+            is_subject = re.compile(rf"^([\w:]+::|.* has .*){name}\b")
+            changed = [is_subject.sub(r"\1other", fact) for fact in self.released]
             step = f"- `{name}` is gone.\n"
-            with self.subTest(name):
-                self.assertTrue(surface.unexplained(gone, f"\n## 2\n### Changed\n{step}"))
-                self.assertTrue(
-                    surface.unexplained(gone, f"\n## 2\n## 1\n### Upgrade from 0\n{step}")
-                )
-                self.assertFalse(surface.unexplained(gone, f"\n## 2\n### Upgrade from 1\n{step}"))
+            for changelog, is_break in [
+                (f"\n## 2\n### Changed\n{step}", True),
+                (f"\n## 2\n## 1\n### Upgrade from 0\n{step}", True),
+                ("\n## 2\n### Upgrade from 1\n- `Redlatch` and `Endpoint` differ.\n", True),
+                (f"\n## 2\n### Upgrade from 1\n{step}", False),
+            ]:
+                found = surface.breaks(self.released, changed, changelog)
+                self.assertEqual(bool(found), is_break, (name, changelog, found))
 
     def test_a_type_may_gain_its_first_trait_but_not_lose_its_last(self):
         self.assertEqual(surface.missing(["X has"], ["X has Debug"]), [])
