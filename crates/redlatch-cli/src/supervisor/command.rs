@@ -2,15 +2,16 @@
 //!
 //! Two helper processes ensure that. The *launcher* asks Linux to kill it when redlatch dies, and
 //! then execs the command. The *watchdog* waits for redlatch to die, and then kills the command's
-//! process group.
+//! process group, and the daemons that hold the lock after the command has ended.
 //!
 //! Both helpers have to run our code, and running code between fork and exec requires `unsafe`. So
 //! redlatch re-executes itself, with an `argv[0]` that selects the helper. That needs
 //! `/proc/self/exe`, so without `/proc` the command is started directly, with no helpers.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::ffi::{OsStr, OsString};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
@@ -73,7 +74,11 @@ pub(super) fn start(
 /// The launcher's parent-death signal is not enough. It kills only the command and not its process
 /// group, and Linux clears it when the command changes its user. In both cases, processes would
 /// keep running without the lock. See `PR_SET_PDEATHSIG` in `prctl(2)`, man-pages 6.03.
-pub(super) struct Watchdog(Child);
+pub(super) struct Watchdog {
+    process: Child,
+    /// The line of process groups that the watchdog has got last.
+    other_groups: String,
+}
 
 impl Watchdog {
     /// Starts a watchdog for `command`. Returns `None` if that fails; the command runs regardless.
@@ -82,16 +87,30 @@ impl Watchdog {
         // The watchdog detects redlatch's death as EOF on this pipe. The watchdog gets its own
         // process group, so that a signal to redlatch's group does not kill both processes.
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
-        watchdog.spawn().ok().map(Self)
+        Some(Self { process: watchdog.spawn().ok()?, other_groups: String::new() })
     }
 
     pub(super) fn pid(&self) -> Pid {
-        Pid::from_child(&self.0)
+        Pid::from_child(&self.process)
+    }
+
+    /// Sets the process groups that the watchdog kills besides the command's.
+    pub(super) fn set_other_groups(&mut self, groups: impl Iterator<Item = Pid>) {
+        let groups: BTreeSet<_> = groups.map(|group| format!("{group} ")).collect();
+        let line = String::from_iter(groups);
+
+        if line != self.other_groups
+            && let Some(pipe) = &mut self.process.stdin
+        {
+            // Send the line in one write, so that the watchdog never reads half of a number.
+            let _gone = pipe.write_all(format!("{line}\n").as_bytes());
+            self.other_groups = line;
+        }
     }
 
     /// Kills the watchdog, and leaves the command's processes alone.
     pub(super) fn dismiss(mut self) {
-        drop(self.0.kill().and_then(|()| self.0.wait()));
+        drop(self.process.kill().and_then(|()| self.process.wait()));
     }
 }
 
@@ -157,13 +176,17 @@ fn inherit_systemd_pids(parent: Pid, command: &mut Command) {
     }
 }
 
-/// Waits until redlatch dies, and then kills the command.
+/// Waits until redlatch dies, and then kills the command, and the process groups in the last line
+/// that redlatch has sent.
 fn run_watchdog(command: Pid) {
     let start_time = || Process::read(command).map(|process| process.start_time);
     let original_start = start_time();
 
     // This blocks until the pipe from redlatch closes.
-    drop(io::copy(&mut io::stdin(), &mut io::sink()));
+    let other_groups = io::stdin().lines().map_while(Result::ok).last().unwrap_or_default();
+    for group in other_groups.split(' ').filter_map(|it| Pid::from_raw(it.parse().ok()?)) {
+        let _gone = kill_process_group(group, Signal::KILL);
+    }
 
     // Kill nothing if the pid now belongs to another process: the command may have ended long ago.
     let is_pid_reused = start_time().is_some_and(|start| Some(start) != original_start);

@@ -38,8 +38,8 @@ pub(crate) struct Supervisor {
     program: ProgramFlags,
     limits: Limits,
     terminal: Terminal,
-    /// Whether the command runs under `lead`. By default, if that command fails, its workers are
-    /// stopped, but not its daemons.
+    /// Whether the command runs under `lead`. By default, its daemons then keep the lock, and its
+    /// failure stops all its processes.
     is_service: bool,
     signals: Signals,
     /// Receives SIGCHLD.

@@ -37,8 +37,6 @@ pub(super) struct ProcessTree {
     /// The members that have already been sent SIGTERM, and must not get another. Members that were
     /// signalled through their process group need not be listed.
     sent_sigterm: Vec<Target>,
-    /// Whether daemons are left out when the members are terminated or killed.
-    pub(super) spares_daemons: bool,
 }
 
 /// A process of the tree that has not ended.
@@ -105,8 +103,15 @@ impl ProcessTree {
             preexisting,
             watchdog,
             sent_sigterm: Vec::new(),
-            spares_daemons: false,
         })
+    }
+
+    /// Makes the watchdog kill the daemons among `members` too, if redlatch dies.
+    pub(super) fn watch_daemons(&mut self, members: &[Member]) {
+        let daemons = members.iter().filter(|member| member.is_daemon);
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.set_other_groups(daemons.filter_map(|daemon| daemon.group));
+        }
     }
 
     /// Kills the watchdog, so that the remaining members keep running after redlatch exits.
@@ -229,7 +234,7 @@ impl ProcessTree {
     ///
     /// No process is signalled twice, because some programs abandon their work on a second signal.
     pub(super) fn terminate_remaining(&mut self, already_signalled: AlreadySignalled) {
-        for member in self.members_to_stop() {
+        for member in self.members() {
             let was_signalled = self.was_signalled_with_group(&member, already_signalled)
                 || self.sent_sigterm.contains(&member.target);
 
@@ -262,23 +267,14 @@ impl ProcessTree {
         is_in_group && !has_ignored_signal
     }
 
-    /// Sends SIGKILL to all members, except for daemons that are spared.
+    /// Sends SIGKILL to all members.
     pub(super) fn kill(&self) {
         // Kill the listed members before the command's group. Once the command has died, its
         // descendants may be reparented, and no longer be found.
-        for member in self.members_to_stop() {
+        for member in self.members() {
             member.signal(Signal::KILL);
         }
         self.signal_group_or_command(Signal::KILL);
-    }
-
-    /// Lists the running members, without the daemons if those are spared.
-    pub(super) fn members_to_stop(&self) -> Vec<Member> {
-        let mut members = self.members();
-        if self.spares_daemons {
-            members.retain(|member| !member.is_daemon);
-        }
-        members
     }
 }
 

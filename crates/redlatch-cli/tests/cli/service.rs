@@ -1,6 +1,5 @@
 //! The CLI under a service manager. `tests/services` tests the table of signals.
 
-use std::io::Write;
 use std::iter;
 use std::os::unix::fs::symlink;
 use std::process::Stdio;
@@ -78,7 +77,8 @@ fn a_crash_stops_the_processes_that_would_keep_the_lock() {
         ("lead", "kill -9 $$", 137, "daemon worker"),
         ("run", "kill -9 $$", 137, "daemon worker"),
         ("lead --wait-for-daemons", "kill -9 $$", 137, "daemon worker"),
-        ("lead", "exit 3", 3, "worker"),
+        ("lead", "exit 3", 3, "daemon worker"),
+        ("lead --close", "exit 0", 0, ""),
         ("lead --close", "exit 3", 3, ""),
         ("lead --close", "kill -9 $$", 137, ""),
     ] {
@@ -97,41 +97,76 @@ fn a_crash_stops_the_processes_that_would_keep_the_lock() {
 }
 
 #[test]
-fn a_worker_of_a_failed_leader_is_killed_if_it_does_not_stop_and_a_daemon_lives_on() {
+fn what_a_failed_leader_has_started_is_killed_if_it_does_not_stop() {
     let cluster = Cluster::start(1);
-    let script = "trap '' TERM; exec 3<&0 4>&1
-        : $(setsid sh -c 'exec >&4; read line && echo alive' <&3 &)
-        sleep 600 & exit 3";
-    let mut running = start_script(&cluster, &["lead", "--grace=200ms", "job"], script);
-    let mut input = running.stdin().unwrap();
-    running.status();
+    // Both processes keep the standard output open, so `end` returns only if they are killed.
+    let script = "trap '' TERM; setsid sleep 600 & sleep 600 & exit 3";
+    let running = start_script(&cluster, &["lead", "--grace=200ms", "job"], script);
+    running.end().with_code(3).assert_stderr_contains("killing it");
     assert!(is_free(&cluster, "job"));
+}
 
-    writeln!(input).unwrap();
-    assert_eq!(running.end().with_code(3).assert_stderr_contains("killing it").stdout, "alive\n");
+/// Starts a leader whose command leaves only a daemon behind, and waits until redlatch reports it.
+///
+/// The daemon prints `stopped` if it gets SIGTERM, and exits when redlatch's input is closed.
+fn lead_with_daemon(cluster: &Cluster, flags: &str) -> Running {
+    let script = r#"exec 3<&0 4>&1
+        : $(setsid sh -c 'cat <&3 >&4 & trap "echo stopped; exit" TERM; exec >&4; wait' &)"#;
+    let mut running = start_with_log(cluster, &format!("lead {flags}"), script);
+    wait_for_log(&mut running, "the lock is held until");
+    running
+}
+
+/// Returns the next line that is not from redlatch.
+fn next_output(running: &mut Running) -> String {
+    iter::repeat_with(|| running.line()).find(|it| !it.starts_with("redlatch")).unwrap()
 }
 
 #[test]
-fn a_signal_stops_the_daemon_of_a_failed_leader() {
+fn a_leader_keeps_its_lock_until_its_daemon_ends() {
     let cluster = Cluster::start(1);
-    // The script's worker ignores the four signals below, which keeps redlatch waiting for it.
-    let script = r#"exec 3<&0 4>&1
-        : $(setsid sh -c 'cat <&3 >&4 & trap "echo stopped; exit" TERM; exec >&4; wait' &)
-        trap '' TERM INT QUIT HUP; cat <&3 & exit 3"#;
-    for args in ["lead --grace=1m", "lead --grace=1m --signal-command-only"] {
+    let mut running = lead_with_daemon(&cluster, "--grace=1m");
+    assert!(!is_free(&cluster, "job"));
+
+    drop(running.stdin());
+    running.end().with_code(0);
+    assert!(is_free(&cluster, "job"));
+}
+
+#[test]
+fn a_signal_stops_the_daemon_of_a_leader() {
+    let cluster = Cluster::start(1);
+    for flags in ["--grace=1m", "--grace=1m --signal-command-only"] {
         for signal in [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP] {
-            let mut running = start_with_log(&cluster, args, script);
-            wait_for_log(&mut running, "its workers are stopped");
-
+            let mut running = lead_with_daemon(&cluster, flags);
             running.signal(signal);
-            let mut lines = iter::repeat_with(|| running.line());
-            let fate = lines.find(|it| !it.starts_with("redlatch") || it.contains("goes on"));
-            assert_eq!(fate.unwrap(), "stopped", "{args}, {signal:?}");
+            assert_eq!(next_output(&mut running), "stopped", "{flags}, {signal:?}");
 
-            drop(running.stdin());
-            running.end().with_code(3);
+            running.end().with_code(0);
+            assert!(is_free(&cluster, "job"));
         }
     }
+}
+
+#[test]
+fn a_leader_that_loses_its_lock_stops_its_daemon_before_it_starts_another() {
+    let cluster = Cluster::start(1);
+    let mut running = lead_with_daemon(&cluster, &format!("--ttl={SHORT_TTL} --grace=1m"));
+
+    run(&cluster.urls(), ["revoke", "--now", "job"]).with_code(0);
+    assert_eq!(next_output(&mut running), "stopped");
+    wait_for_log(&mut running, "elected");
+}
+
+#[test]
+fn the_daemon_of_a_leader_does_not_outlive_redlatch() {
+    let cluster = Cluster::start(1);
+    let mut running = lead_with_daemon(&cluster, "--grace=1m");
+    let _input = running.stdin();
+
+    // The daemon keeps the standard output open, so `end` returns only if it is killed.
+    running.signal(Signal::KILL);
+    running.end().with_code(137);
 }
 
 #[test]
