@@ -15,7 +15,7 @@ git ls-files '*.py' ':!*/test_*' ':!harness/tests' | xargs -n 1 "$bin/mypy" \
     --cache-dir target/mypy --check-untyped-defs --ignore-missing-imports --no-error-summary
 # Rows of tables cannot be wrapped.
 if LC_ALL=C.UTF-8 git --no-pager grep -nP '^(?=.{101}) *(//[/!]?|/\*\*|\*|#|--) (?!\|)' -- \
-    '*.rs' '*.ts' '*js' '*.py' '*.sh' '*.lua' ':!*/released/*'; then
+    '*.rs' '*.ts' '*js' '*.py' '*.sh' '*.lua'; then
     say "lint: these comments have more than 100 columns"
     exit 1
 fi
