@@ -22,6 +22,7 @@ const MAJORITY = [0, 1];
 // Steps. Those without nodes concern all three.
 const key = (content, nodes, ttl) => (scene) => scene.set(content, nodes, ttl);
 const down = (...nodes) => (scene) => scene.cut(nodes);
+const hung = (node) => (scene) => scene.silence(node);
 const user = (rights) => (scene) => scene.logIn(rights);
 const wrongPassword = (scene) => scene.logIn("+@all ~* &*", "wrong");
 const permits = (...numbers) => (scene) => Promise.all(numbers.map((number) => scene.set("lock", undefined, undefined, `#${number}`)));
@@ -165,6 +166,17 @@ export const table = {
             message: "a job that is finished",
             except: { endpoint: "it spends no request on an error", ...onBudget },
         },
+    },
+
+    // The key on the surviving node stands for another client's attempt in the same outage.
+    "an outage is not a busy lock": {
+        ...Object.fromEntries(
+            Object.entries({ "a lock": lock, "a reader": { ...lock, shared: true }, "a job": { ...once, wait: 0 }, "a permit": permit }).map(([name, call]) => [
+                `${name} is not contended while one node is down and one hangs`,
+                { given: [key("lock", [0]), permits(1, 2), down(1), hung(2)], call: { ...call, nodeTimeout: 500 }, outcome: "outage" },
+            ]),
+        ),
+        "the keys on one node do not make a semaphore full": { given: [permits(1, 2), down(1, 2)], call: { ...permit, wait: 1000 }, outcome: "outage" },
     },
 
     "a busy client": {

@@ -59,7 +59,7 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Cause {
     /// Another client holds the lock, or several clients tried concurrently and none got a
-    /// majority.
+    /// majority. A majority has accepted or rejected the attempt, so this is not an outage (R8).
     Contended {
         /// The time until a majority may be free, according to the nodes' replies.
         retry_after: Option<Duration>,

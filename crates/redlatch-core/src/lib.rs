@@ -201,7 +201,7 @@
 //! | R5 | An unknown reply is neither an acceptance nor a rejection: never counted towards a quorum, never counted as released. |
 //! | R6 | When an acceptance arrives after its attempt was abandoned, or confirms a queue position after the waiter has left, that node gets one more release. No transport is assumed to keep commands in order. |
 //! | R7 | A reply counts once, for the attempt, round and node that it belongs to. |
-//! | R8 | The decision is total: for every n, every split and any set of unresponsive nodes, a round is decided as soon as its outcome is certain, at the latest at its deadline. A tie fails, and the attempt is retried a few times, even if only one attempt was requested, because possibly no client has the lock. |
+//! | R8 | The decision is total: for every n, every split and any set of unresponsive nodes, a round is decided as soon as its outcome is certain, at the latest at its deadline. An attempt fails as contended only if a majority has accepted or rejected it, so it waits for the replies that can tell contention from an outage. A tie fails, and the attempt is retried a few times, even if only one attempt was requested, because possibly no client has the lock. |
 //! | R9 | Each command has its own deadline, whatever its kind; the attempt's limit bounds them all. |
 //! | R10 | An extension keeps the token, never creates a key, never shortens a key's ttl, never releases. A missing reply changes nothing: the lease is at risk, and the extension is retried until `valid_until`. A node that rejects an extension or a seal withdraws its promise. |
 //! | R11 | A loss is reported no later than `valid_until`, by a deadline that no network can delay, and is final. Validity is computed, never stored. |

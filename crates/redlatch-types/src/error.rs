@@ -36,6 +36,8 @@ use crate::votes::{Vote, Votes};
 pub enum Error {
     /// Another client holds the lock, or several clients tried to acquire it concurrently and none
     /// got a majority. If the key holds other data instead, the message says so.
+    ///
+    /// A majority of the nodes has voted, so this is not an outage.
     Contended {
         /// The resources that were to be locked.
         resources: Resources,
@@ -228,12 +230,11 @@ impl Error {
     }
 
     /// Returns `true` if another client holds the lock: for [`Error::Contended`], and for
-    /// [`Error::DeadlineExceeded`] if a node rejected the attempt.
+    /// [`Error::DeadlineExceeded`] if a node rejected the attempt and a majority has voted.
     #[must_use]
     pub fn is_contended(&self) -> bool {
-        let is_rejection = |vote: &(Arc<str>, Vote)| matches!(vote.1, Vote::Rejected { .. });
         if let Self::DeadlineExceeded { votes: Some(votes), .. } = self {
-            return votes.nodes.iter().any(is_rejection);
+            return votes.show_contention();
         }
         matches!(self, Self::Contended { .. })
     }

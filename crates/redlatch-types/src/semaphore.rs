@@ -10,7 +10,7 @@ use std::time::Duration;
 use redlatch_core::names::{PERMIT_COUNT, PERMIT_SEPARATOR};
 use redlatch_core::recipes::semaphore::{self, Search, Step};
 use redlatch_core::wire::Dialect;
-use redlatch_core::{Cause, NodeId, NodeSet};
+use redlatch_core::{NodeId, NodeSet};
 
 use crate::{Error, Options, Resources, Vote, Votes};
 
@@ -120,7 +120,6 @@ where
                     break result?;
                 }
             }
-            Step::Full => return Err(explain(all_taken(last_error), &search)),
             Step::Fail => return Err(explain(last_error.unwrap_or(Error::Closed), &search)),
         }
     };
@@ -207,14 +206,6 @@ where
 /// If the search has used up its request budget, notes that in `error`.
 fn explain(error: Error, search: &Search) -> Error {
     if search.has_spent_budget() { error.with_spent_budget() } else { error }
-}
-
-/// Returns the `Contended` error for a full semaphore. Reuses `last_error` only if it is
-/// `Contended` too, because any other error may stem from an outage that has since ended.
-fn all_taken(last_error: Option<Error>) -> Error {
-    let contended = last_error.filter(|error| matches!(error, Error::Contended { .. }));
-    let cause = Cause::Contended { retry_after: None };
-    contended.unwrap_or_else(|| Error::of(cause, "".into(), Votes::new(Vec::new())))
 }
 
 fn voters(error: &Error) -> impl Iterator<Item = NodeId> {

@@ -170,6 +170,14 @@ impl Votes {
         self.failures().any(|(_, error)| !Vote::is_unreachable(error))
     }
 
+    /// Returns `true` if a node has rejected, and a majority has accepted or rejected.
+    pub(crate) fn show_contention(&self) -> bool {
+        let votes = || self.nodes.iter().map(|(_, vote)| vote);
+        let accepted = votes().filter(|vote| **vote == Vote::Accepted).count();
+        let rejected = votes().filter(|vote| matches!(vote, Vote::Rejected { .. })).count();
+        rejected > 0 && 2 * (accepted + rejected) > self.nodes.len()
+    }
+
     /// Describes how many nodes have failed and why, with advice for known errors.
     #[doc(hidden)]
     #[must_use]

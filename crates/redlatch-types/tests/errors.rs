@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use redlatch_core::{Config, Event, Fence, Instant, Quorum, Reply, Session, Ttl};
+use redlatch_core::{Cause, Config, Event, Fence, Instant, Quorum, Reply, Session, Ttl};
 use redlatch_types::{Error, Holder, Vote, Votes};
 
 const NOW: Instant = Instant::from_nanos(1);
@@ -73,4 +73,19 @@ fn a_deadline_that_no_node_has_caused_blames_none() {
     let votes = Some(Votes::new(vec![("node".into(), Vote::Accepted)]));
     let error = Error::DeadlineExceeded { resources: "job".into(), votes }.to_string();
     assert!(error.contains("no node had rejected"), "{error}");
+}
+
+#[test]
+fn a_timeout_is_contended_only_if_a_majority_has_voted_and_a_node_has_rejected() {
+    const REJECTED: Vote = Vote::Rejected { remaining: None };
+    for (votes, is_contended) in [
+        ([REJECTED, Vote::Accepted, Vote::NoAnswer], true),
+        ([REJECTED, Vote::Failed("connection refused".into()), Vote::NoAnswer], false),
+        ([REJECTED, Vote::NoAnswer, Vote::NoAnswer], false),
+        ([Vote::Accepted, Vote::Accepted, Vote::NoAnswer], false),
+    ] {
+        let votes = Votes::new(["a", "b", "c"].map(Into::into).into_iter().zip(votes).collect());
+        let error = Error::of(Cause::DeadlineExceeded, "job".into(), votes);
+        assert_eq!(error.is_contended(), is_contended, "{error}");
+    }
 }

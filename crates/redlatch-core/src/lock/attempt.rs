@@ -233,7 +233,8 @@ impl Attempt {
         self.round.tally.accepted.minus(self.sealing.rejected)
     }
 
-    /// R8: decides as soon as the outcome is certain, and at the latest at the deadline.
+    /// R8: decides as soon as the outcome and its cause are certain, and at the latest at the
+    /// deadline.
     pub(crate) fn decide(&mut self, config: &Config, now: Instant) -> Decision {
         self.round.expire(now);
         self.sealing.expire(now);
@@ -249,6 +250,7 @@ impl Attempt {
             }
             Verdict::Won if in_time && self.grant == Grant::Deferred => Decision::Pending,
             Verdict::Pending if in_time => Decision::Pending,
+            Verdict::Failed if in_time && self.is_cause_open(config.quorum()) => Decision::Pending,
             Verdict::Won | Verdict::Pending | Verdict::Failed => {
                 Decision::Failed { cause: self.cause(config, now) }
             }
@@ -301,25 +303,38 @@ impl Attempt {
         Fence::new(number)
     }
 
+    /// Returns `true` if the pending replies decide between contention and an outage (R8).
+    ///
+    /// A rejection alone does not show that the lock is held. In an outage, clients that try
+    /// concurrently meet each other's keys on the surviving nodes, although none of them can win.
+    const fn is_cause_open(&self, quorum: Quorum) -> bool {
+        let Tally { accepted, rejected, .. } = self.round.tally;
+        let voters = accepted.union(rejected).len();
+        let possible_voters = voters + self.round.pending().len();
+        voters < quorum.majority() && possible_voters >= quorum.majority()
+    }
+
     /// Returns why the attempt failed.
     ///
     /// If time has not run out, the first of these causes that applies is returned:
     ///
-    /// 1. `Contended`: a node has rejected, and a majority has voted or still may.
-    /// 2. `Quarantined`: the quarantined nodes would complete such a majority.
+    /// 1. `Contended`: a node has rejected, and a majority has accepted or rejected.
+    /// 2. `Quarantined`: the quarantined nodes would complete a majority with those that have
+    ///    voted or still may.
     /// 3. `NoQuorum`: too few nodes replied.
     fn cause(&self, config: &Config, now: Instant) -> Cause {
         let quorum = config.quorum();
         let tally = self.round.tally;
         let majority = quorum.majority();
         let rejected = tally.rejected.union(self.sealing.rejected).len();
+        let voters = tally.accepted.union(tally.rejected).len();
         let reachable = quorum.nodes().minus(tally.unknown);
 
         if now >= self.wait_deadline {
             Cause::DeadlineExceeded
         } else if now >= self.limit(config) {
             Cause::TooLate
-        } else if rejected > 0 && reachable.len() >= majority {
+        } else if rejected > 0 && voters >= majority {
             Cause::Contended { retry_after: self.useful_after(quorum) }
         } else if !tally.quarantined.is_empty()
             && reachable.union(tally.quarantined).len() >= majority

@@ -15,6 +15,10 @@
 //!
 //! At the end of its wait, the call reads the permits one last time, and tries each one that is
 //! free. Over HTTP, it stops trying when its request budget is spent.
+//!
+//! A call fails with the error of its latest attempt, because a read cannot tell a full semaphore
+//! from an outage: the surviving nodes have the keys of other calls' doomed attempts (R8). If that
+//! error may be stale, the call ends with one more attempt, even if all permits look taken.
 
 mod permits;
 mod waiting;
@@ -54,8 +58,6 @@ pub enum Step {
     /// After this time, read all permits on these nodes, until they have replied or timed out, or
     /// until [`Search::handle_keys`] needs no more.
     Read { after: Duration, nodes: NodeSet },
-    /// Fail, because all permits are taken.
-    Full,
     /// Fail with the error of the latest attempt.
     Fail,
 }
@@ -74,7 +76,7 @@ pub struct Search {
     wait_nanos: u64,
     /// Whether the read at the end of the wait has been issued.
     is_ending: bool,
-    /// Why the call has no permit yet, according to its latest attempt or read.
+    /// Why the call has no permit yet, according to its latest attempt.
     failure: Failure,
     /// How much of the wait had passed at the end of the latest attempt.
     failed_at_nanos: u64,
@@ -205,7 +207,7 @@ impl Search {
             Strategy::TriesAll => true,
             Strategy::RoundRobin => false,
         };
-        if tries_another && let Some(step) = self.attempt() {
+        if tries_another && let Some(step) = self.attempt(State::Unclear) {
             return step;
         }
 
@@ -223,8 +225,6 @@ impl Search {
         let all = self.quorum.nodes();
         if !self.replied.is_empty() {
             self.strategy = Strategy::Reads;
-            // A node has replied, so any outage is over.
-            self.failure = Failure::Contended;
         } else if sent_to == all || self.strategy == Strategy::RoundRobin {
             self.go_on_blind();
         } else {
@@ -234,8 +234,9 @@ impl Search {
 
         // Fail only if the latest failed attempt is at most `MAX_POLL_DELAY` old. If it is older,
         // the outage may have ended since. Reads are failing, so only a new attempt can find out.
+        let is_available = !self.replied.is_empty() && self.has_quorum();
         let is_recent = elapsed.saturating_sub(self.failed_at_nanos) <= nanos(MAX_POLL_DELAY);
-        if is_recent && self.is_hopeless(elapsed) {
+        if !is_available && is_recent && self.is_hopeless(elapsed) {
             return Step::Fail;
         }
         // At the end of the wait, leave the queues. `attempt` skips the permits in `queues`, and
@@ -248,9 +249,15 @@ impl Search {
         // may have cost more requests than were reserved for it. The other is if the call cannot
         // read the permits, so that attempts are its only way to find a free one.
         let is_only_chance = self.is_ending || self.strategy != Strategy::Reads;
-        let ignores_budget = is_only_chance && self.failure == Failure::Contended;
+        let was_available = self.failure == Failure::Contended;
+        let ignores_budget = is_only_chance && (was_available || is_available);
         let tries = ignores_budget || self.waiting.can_afford_attempt();
-        if tries && let Some(step) = self.attempt() {
+
+        // If an outage has begun or ended since the latest attempt, the call must not end with that
+        // attempt's error. So it tries a permit even if all look taken.
+        let is_error_stale = self.is_ending && was_available != is_available;
+        let worst = if is_error_stale { State::Stuck } else { State::Unclear };
+        if tries && let Some(step) = self.attempt(worst) {
             return step;
         }
         self.schedule_read(elapsed)
@@ -271,7 +278,11 @@ impl Search {
     /// Returns `true` if the call has reached its final read while the nodes seem to be
     /// unavailable. That read has to find out whether the outage is over.
     const fn ends_in_outage(&self) -> bool {
-        self.is_ending && matches!(self.failure, Failure::Outage)
+        self.is_ending && matches!(self.failure, Failure::Outage) && !self.has_quorum()
+    }
+
+    const fn has_quorum(&self) -> bool {
+        self.responsive.len() >= self.quorum.majority()
     }
 
     fn is_hopeless(&self, elapsed: u64) -> bool {
@@ -283,10 +294,10 @@ impl Search {
         }
     }
 
-    /// Chooses a permit that may be free, and charges the attempt to the budget. Returns `None` if
-    /// all permits look taken.
-    fn attempt(&mut self) -> Option<Step> {
-        let permit = self.permits.take_best(State::Unclear, self.queues)?;
+    /// Chooses the most promising permit, and charges the attempt to the budget. Returns `None` if
+    /// each permit's state is worse than `worst`.
+    fn attempt(&mut self, worst: State) -> Option<Step> {
+        let permit = self.permits.take_best(worst, self.queues)?;
         self.waiting.pay_for_attempt();
         Some(Step::Try(permit))
     }
@@ -294,7 +305,7 @@ impl Search {
     /// Schedules the next read, or ends the search after the last one.
     fn schedule_read(&mut self, elapsed: u64) -> Step {
         if self.is_ending {
-            return if self.failure == Failure::Contended { Step::Full } else { Step::Fail };
+            return Step::Fail;
         }
 
         // The first read is immediate, because only one random permit was tried so far.

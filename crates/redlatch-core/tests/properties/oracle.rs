@@ -555,7 +555,10 @@ impl Oracle {
         let count = |said| nodes.iter().filter(|node| node.said == said).count();
         let (yes, silent) = (count(Some(Vote::Accepted)), count(None));
         let won = yes >= self.setup.majority();
-        let lost = yes + silent < self.setup.majority();
+        // A lost attempt goes on while the pending replies can tell contention from an outage.
+        let voters = yes + count(Some(Vote::Rejected));
+        let is_cause_open = (voters + 1..=voters + silent).contains(&self.setup.majority());
+        let lost = yes + silent < self.setup.majority() && !is_cause_open;
         let over = history.over;
         ensure!(!lost || over, "the attempt of {token:?} is lost and goes on (R8)");
         if history.fenced {

@@ -179,9 +179,10 @@ fn a_failed_attempt_names_its_cause_and_the_first_answer_of_each_node() {
         (&[(0, UNKNOWN), (1, quarantined(700))], closed(700)),
         // R16: the cause is `Contended` if the nodes that rejected the acquire are the reason why
         // it has no majority.
-        (&[(0, quarantined(700)), (1, no(50))], contended(Some(700))),
+        (&[(0, quarantined(700)), (1, no(50)), (2, NO)], contended(Some(700))),
+        (&[(0, quarantined(700)), (1, no(50)), (2, UNKNOWN)], closed(700)),
         (&[(0, no(50)), (1, no(60))], contended(Some(60))),
-        (&[(0, no(50)), (1, UNKNOWN)], contended(None)),
+        (&[(0, no(50)), (1, UNKNOWN), (2, no(60))], contended(Some(60))),
     ];
     for (replies, cause) in stories {
         let mut rig = Rig::acquiring(config(3));
@@ -206,11 +207,11 @@ fn tally_of(replies: Replies<'_>) -> Tally {
 
 #[test]
 fn an_attempt_that_is_repeated_names_the_nodes_too() {
-    let replies = [(4, YES), (0, no(80)), (3, UNKNOWN), (1, quarantined(60))];
+    let replies = [(4, YES), (0, no(80)), (3, UNKNOWN), (1, quarantined(60)), (2, NO)];
     let mut rig = Rig::acquiring(config(5));
     rig.decide(&replies);
     let Some(Event::Retrying { tally, .. }) = rig.event() else { panic!("not lost") };
-    assert_eq!((tally, tally.answered()), (tally_of(&replies), set([0, 1, 3, 4])));
+    assert_eq!((tally, tally.answered()), (tally_of(&replies), set(0..5)));
 }
 
 /// R7
@@ -251,14 +252,48 @@ fn a_reply_of_an_unknown_node_changes_nothing() {
 
 /// R8
 #[test]
-fn an_attempt_ends_as_soon_as_a_majority_has_accepted_or_is_out_of_reach() {
+fn an_attempt_ends_as_soon_as_a_majority_has_accepted_or_rejected() {
     for nodes in 1..=16 {
         let [mut won, mut lost] = [(); 2].map(|()| Rig::acquiring(config(nodes)));
         won.decide(&each(0..=nodes / 2, YES));
         assert!(matches!(won.event(), Some(Event::Granted(_))), "{nodes} nodes");
-        lost.decide(&each(0..nodes - nodes / 2, NO));
+        lost.decide(&each(0..=nodes / 2, NO));
         assert!(matches!(lost.event(), Some(Event::Failed { .. })), "{nodes} nodes");
     }
+}
+
+/// R8: each row has the replies that end the attempt. The other nodes hang.
+#[test]
+fn an_attempt_is_contended_only_if_a_majority_has_voted() {
+    let contended = Cause::Contended { retry_after: None };
+    for (nodes, replies, cause) in [
+        (2, &[NO, NO][..], contended),
+        (2, &[NO, UNKNOWN], Cause::NoQuorum),
+        (2, &[UNKNOWN], Cause::NoQuorum),
+        (3, &[NO, NO], contended),
+        (3, &[NO, UNKNOWN, NO], contended),
+        (3, &[NO, UNKNOWN, UNKNOWN], Cause::NoQuorum),
+        (3, &[UNKNOWN, UNKNOWN], Cause::NoQuorum),
+        (4, &[NO, NO, NO], contended),
+        (5, &[UNKNOWN, NO, NO, NO], contended),
+        (5, &[NO, NO, UNKNOWN, UNKNOWN, UNKNOWN], Cause::NoQuorum),
+        (5, &[NO, UNKNOWN, UNKNOWN, UNKNOWN], Cause::NoQuorum),
+    ] {
+        let mut rig = Rig::acquiring(config(nodes));
+        rig.decide(&replies.iter().copied().enumerate().collect::<Vec<_>>());
+        assert_eq!(rig.failed().0, cause, "{replies:?} of {nodes} nodes");
+    }
+}
+
+/// R8: the key on the surviving node may be another client's attempt in the same outage.
+#[test]
+fn a_rejection_beside_a_failed_node_and_a_hung_one_is_an_outage() {
+    let mut rig = Rig::acquiring(config(3));
+    rig.reply_in_order(&[NO, UNKNOWN]);
+    assert_eq!(rig.event(), None);
+
+    assert_eq!(rig.sleep(), ms(NODE_TIMEOUT));
+    assert_eq!(rig.failed().0, Cause::NoQuorum);
 }
 
 /// R8

@@ -247,11 +247,11 @@ fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
         (5, &[YES, YES, no(90), no(30), no(60)], Some(30)),
         (4, &[YES, no(20), no(80)], Some(80)),
         // A quarantined node reports a time as well.
-        (5, &[quarantined(40), no(90), no(30)], Some(90)),
+        (5, &[quarantined(40), no(90), no(30), NO], Some(90)),
         // There is no `retry_after` unless a majority (such as two of three) reports a time. A node
         // that reports none may be free at any time, or never.
         (3, &[NO, no(30)], None),
-        (5, &[UNKNOWN, no(90), no(30)], None),
+        (5, &[UNKNOWN, no(90), no(30), NO], None),
     ];
     for (nodes, replies, useful) in stories {
         let mut rig = Rig::acquiring(config(nodes));

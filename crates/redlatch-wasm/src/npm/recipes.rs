@@ -146,7 +146,6 @@ impl Core {
             semaphore::Step::Read { after, nodes } => {
                 (StepKind::Inspect, after, nodes.iter().map(bit).sum())
             }
-            semaphore::Step::Full => (StepKind::Blocked, Duration::ZERO, 0),
             semaphore::Step::Fail => (StepKind::Fail, Duration::ZERO, 0),
         };
         let [one, other] = search.queues.map(|it| it as f64);

@@ -31,4 +31,7 @@ pub(super) const BUGS: &[Entry] = &[
     bug("S8", "a release that fails is not repeated")
         .in_session(SessionBug::OneRelease)
         .found_only_by(Invariant::NoGhost, SYNCHRONOUS_SIMULATION),
+    bug("S9", "one rejection makes an outage a busy lock")
+        .in_session(SessionBug::OneRejection)
+        .found_only_by(Invariant::Api, SYNCHRONOUS_SIMULATION),
 ];

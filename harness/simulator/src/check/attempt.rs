@@ -170,11 +170,13 @@ fn is_attempt_allowed(limits: &Limits, number: u32, waited: u64) -> bool {
     number <= guaranteed_attempts || waited <= limits.max_wait.saturating_add(ROUNDING_SLACK)
 }
 
-/// The denials of access and the count of commands in a client's latest acquire.
+/// The denials of access, the contention and the count of commands in a client's latest acquire.
 #[derive(Debug, Default)]
 pub(super) struct SessionView {
     /// The nodes that denied access in their latest reply.
     pub(super) denied: NodeSet,
+    /// Whether the client has reported its latest failed attempt as contended.
+    pub(super) was_contended: bool,
     /// The number of commands that the acquire has sent so far and that count towards
     /// `max_commands`.
     commands: u32,
@@ -185,6 +187,7 @@ pub(super) struct SessionView {
 impl SessionView {
     pub(super) const fn begin_acquire(&mut self) {
         self.denied = NodeSet::EMPTY;
+        self.was_contended = false;
         self.commands = 0;
     }
 

@@ -4,8 +4,12 @@
 //! its lock counted. It *inspects* a lock by reading the key on each node. Each node's reply is a
 //! *sighting*, and the client must conclude what a majority of them shows.
 
+use std::mem;
+
 use redlatch_core::{Agreement, Cause, Event, NodeId, NodeSet, Tally, Token};
 
+use crate::check::limits::ROUNDING_SLACK;
+use crate::check::operation::Operation;
 use crate::check::{Checker, Invariant};
 use crate::clock::TrueTime;
 use crate::history::TokenName;
@@ -35,6 +39,7 @@ impl Checker {
         &mut self,
         client: usize,
         now: TrueTime,
+        client_time: u64,
         event: &Event,
         reported: &Tally,
     ) {
@@ -59,6 +64,7 @@ impl Checker {
         if let Event::Failed { cause: Cause::NoQuorum, .. } = event {
             self.check_quorum(client, now, counted);
         }
+        self.check_contention(client, now, client_time, event);
     }
 
     /// Returns the nodes whose vote may have changed since the lock counted `tally` for `event`.
@@ -107,6 +113,30 @@ impl Checker {
         if voters >= view.limits.majority && !view.attempt.has_sealed {
             self.violate(Invariant::Api, now, Some(client), || {
                 format!("c{client} gives up for want of a quorum, but {voters} nodes can give one")
+            });
+        }
+    }
+
+    /// Checks that an attempt counts as contended only if a majority has accepted or rejected it.
+    /// With fewer votes, the rejected key may be another client's attempt in the same outage.
+    fn check_contention(&mut self, client: usize, now: TrueTime, client_time: u64, event: &Event) {
+        let (Event::Retrying { cause, tally, .. } | Event::Failed { cause, tally }) = event else {
+            return;
+        };
+        let view = &mut self.clients[client];
+        let is_contended = matches!(cause, Cause::Contended { .. });
+        let was_contended = mem::replace(&mut view.session.was_contended, is_contended);
+
+        // If the wait ends during an attempt, the client may report the previous attempt's cause.
+        let is_wait_over = matches!(view.operation, Operation::Acquiring { began, .. }
+            if client_time - began + ROUNDING_SLACK >= view.limits.max_wait);
+        let repeats_cause = was_contended && is_wait_over;
+
+        let voters = tally.accepted.union(tally.rejected).len();
+        if is_contended && voters < view.limits.majority && !repeats_cause {
+            self.violate(Invariant::Api, now, Some(client), || {
+                let votes = describe_votes(tally);
+                format!("c{client} calls the lock busy, but no majority has voted: {votes}")
             });
         }
     }

@@ -142,7 +142,7 @@ impl<S: System> World<'_, S> {
 
         for event in events {
             if let Some(votes) = &votes {
-                self.checker.check_explanation(client, now, event, votes);
+                self.checker.check_explanation(client, now, latest_reading, event, votes);
             }
             self.checker.observe_event(client, now, latest_reading, event);
             self.handle_event(client, event);

@@ -379,6 +379,8 @@ pub(crate) enum SessionBug {
     CostlyReleases,
     /// A release is not retried when a node replies with an error.
     OneRelease,
+    /// An acquire fails as contended if any node has rejected it, however few have voted.
+    OneRejection,
 }
 
 impl SessionBug {
@@ -459,13 +461,16 @@ impl PlantedSession {
         count_votes(&self.session, NodeSet::EMPTY)
     }
 
-    /// Returns `event` as the application gets it. The bugs `OneDenial` and `CostlyReleases` act
-    /// here, when an acquire fails.
+    /// Returns `event` as the application gets it. The bugs `OneDenial`, `OneRejection` and
+    /// `CostlyReleases` act here, when an acquire fails.
     fn prepare_event(&mut self, mut event: Event) -> Event {
-        if let Event::Failed { cause, .. } = &mut event {
+        if let Event::Failed { cause, tally } = &mut event {
             // `OneDenial` abandons the acquire by cancelling it, so replace the cause `Cancelled`.
             if self.is_cancelled {
                 *cause = Cause::NoQuorum;
+            }
+            if self.bug == SessionBug::OneRejection && !tally.rejected.is_empty() {
+                *cause = Cause::Contended { retry_after: None };
             }
             // `CostlyReleases` removes the limit on commands. The acquire has failed, so this
             // affects only the releases that are left to send.

@@ -52,6 +52,11 @@ fn bugs_of_locks_nodes_readers_and_pollers_are_found_by_the_model() {
 }
 
 #[test]
+fn an_outage_that_is_called_a_busy_lock_is_found() {
+    is_found("S9");
+}
+
+#[test]
 fn bugs_of_repair_are_found_by_the_model() {
     ["P1", "P2", "P3", "P4", "P5"].into_iter().for_each(is_found);
 }

@@ -57,7 +57,7 @@ export class AcquireError extends RedlatchError {
 
 /**
  * Either the lock is held, by another client or by this one, or several clients tried concurrently
- * and none got a majority.
+ * and none got a majority. A majority of the nodes has voted, so this is not an outage.
  */
 export class ContendedError extends AcquireError {
     override readonly name = "ContendedError";

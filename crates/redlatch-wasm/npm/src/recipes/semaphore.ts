@@ -263,9 +263,8 @@ class Search {
     async #takeSteps(ofFirstAttempt: Extras): Promise<void> {
         while (!this.#callEnd.signal.aborted) {
             const step = nextStep((steps) => this.core.search_step(steps, this.#elapsed()));
-            // `Attempt`, `Inspect` and `Blocked` are the core's `Try`, `Read` and `Full`. The
-            // target of an attempt is a permit's number, and the target of a read is a bit mask of
-            // nodes.
+            // `Attempt` and `Inspect` are the core's `Try` and `Read`. The target of an attempt is
+            // a permit's number, and the target of a read is a bit mask of nodes.
             const [kind, after, target, ...queues] = step;
             this.#setQueues(queues);
 
@@ -273,10 +272,6 @@ class Search {
                 await this.#attempt(target, this.#lastError ? LATER_ATTEMPT : ofFirstAttempt);
             } else if (kind === StepKind.Inspect) {
                 await this.#raceWithCallEnd(this.#readPermits(after, target));
-            } else if (kind === StepKind.Blocked && !(this.#lastError instanceof ContendedError)) {
-                // All permits are taken. `#lastError` is from an outage that has since ended, so
-                // throw a `ContendedError` instead.
-                throw new ContendedError("", [], undefined);
             } else {
                 throw this.#lastError;
             }

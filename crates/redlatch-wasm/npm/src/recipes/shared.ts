@@ -81,12 +81,13 @@ export function keyIn(reply: Sighting | undefined): Sighting | undefined {
     return reply?.error ? undefined : reply;
 }
 
-function isContended(error: unknown): error is AcquireError {
-    if (error instanceof ContendedError) return true;
-    return (
-        error instanceof DeadlineExceededError &&
-        error.votes.some(({ vote }) => vote === "rejected")
-    );
+/** A timeout counts if a node has rejected the attempt, and a majority has accepted or rejected. */
+function isContended(error: AcquireError): boolean {
+    if (!(error instanceof DeadlineExceededError)) return error instanceof ContendedError;
+
+    const accepted = error.votes.filter(({ vote }) => vote === "accepted").length;
+    const rejected = error.votes.filter(({ vote }) => vote === "rejected").length;
+    return rejected > 0 && 2 * (accepted + rejected) > error.votes.length;
 }
 
 /** Resolves after `ms`, or as soon as the signal is aborted. */

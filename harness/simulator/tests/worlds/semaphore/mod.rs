@@ -4,7 +4,7 @@
 
 mod world;
 
-use world::{Bug, Call, Fault, Scenario, WAIT};
+use world::{Bug, Call, Fault, OUTAGE_AT, Scenario, WAIT};
 
 use crate::kernel::MS;
 use crate::seed::seeds;
@@ -52,6 +52,47 @@ fn each_planted_bug_breaks_its_rule() {
         println!("{bug:?}: {figures:?}");
         assert!(is_found, "{bug:?} is not found");
     }
+}
+
+/// In an outage, the surviving node has the keys of former holders and of other calls' attempts.
+#[test]
+fn an_outage_is_not_called_a_full_semaphore() {
+    // A call polls at least every 5 s, so it has met the outage if its wait ends that much later.
+    let is_misled = |call: &Call| call.is_contended && call.began + WAIT > OUTAGE_AT + 5_000 * MS;
+    let misled = |scenario: Scenario, seed| {
+        let (calls, _) = scenario.run(seed);
+        let max_requests = calls.iter().map(|call| call.requests).max();
+        let misled = calls.into_iter().filter(is_misled).count();
+        println!("{scenario:?}: {misled} misled, at most {max_requests:?} requests");
+        assert!(!scenario.is_http || max_requests <= Some(MAX_REQUESTS), "{scenario:?}");
+        misled
+    };
+
+    for hangs in [false, true] {
+        let runs = || with_fault(Fault::Outage { hangs });
+        assert_eq!(runs().map(|(scenario, seed)| misled(scenario, seed)).sum::<usize>(), 0);
+
+        let bug = Some(Bug::OneReplyIsEnough);
+        assert!(runs().any(|(it, seed)| Scenario { bug, ..it }.run(seed).0.iter().any(is_misled)));
+    }
+}
+
+#[test]
+fn a_full_semaphore_is_not_called_an_outage_once_that_is_over() {
+    for (scenario, seed) in with_fault(Fault::FullAfterOutage) {
+        let (calls, _) = scenario.run(seed);
+        let max_requests = calls.iter().map(|call| call.requests).max();
+        println!("{scenario:?}: at most {max_requests:?} requests");
+        assert!(calls.iter().all(|call| call.is_contended), "{scenario:?}, seed {seed}");
+        assert!(!scenario.is_http || max_requests <= Some(MAX_REQUESTS), "{scenario:?}");
+    }
+}
+
+/// Returns small semaphores with this fault, on each transport and at each latency.
+fn with_fault(fault: Fault) -> impl Iterator<Item = (Scenario, u64)> {
+    let is_small = |(it, _): &(Scenario, u64)| it.permits <= 8 && it.load_percent == 95;
+    let calm = [false, true].into_iter().flat_map(scenarios).filter(|(it, _)| it.fault.is_none());
+    calm.filter(is_small).map(move |(it, seed)| (Scenario { fault: Some(fault), ..it }, seed))
 }
 
 /// Returns each combination of size, load, latency and fault once, with a seed.

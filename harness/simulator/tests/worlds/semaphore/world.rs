@@ -8,12 +8,15 @@ use std::time::Duration;
 
 use redlatch_core::load::Link;
 use redlatch_core::recipes::semaphore::Search;
-use redlatch_core::{Command, Event, Instant, NodeId, NodeList, Quorum, Session};
+use redlatch_core::{
+    Command, Event, Hints, Instant, NodeId, NodeList, Op, Quorum, Reply, Session, Token, Ttl,
+};
 use redlatch_types::{Error, Options, Votes, find_permit};
 
 use crate::kernel::{Due, Input, Kernel, MS, Node, Output};
 
 pub(crate) const WAIT: u64 = 10_000 * MS;
+pub(crate) const OUTAGE_AT: u64 = 3_000 * MS;
 const NODES: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +38,10 @@ pub(crate) enum Fault {
     Hang,
     /// Every tenth call crashes after 400 ms, if it is between two attempts at that time.
     Deaths,
+    /// From [`OUTAGE_AT`] on, the second node refuses connections. So does the first, or it hangs.
+    Outage { hangs: bool },
+    /// All nodes refuse connections until [`OUTAGE_AT`], and other clients hold all permits.
+    FullAfterOutage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -54,6 +61,8 @@ pub(crate) enum Bug {
     ForgetsArrival,
     /// Attempts ignore their limit on requests.
     NoBudget,
+    /// The last node replies to the reads of all nodes, so one reply counts as a majority.
+    OneReplyIsEnough,
 }
 
 /// One call. Times are in ns.
@@ -64,6 +73,8 @@ pub(crate) struct Call {
     pub(crate) released: u64,
     /// When the call failed, and how long a permit had been free at that time.
     pub(crate) failed: Option<(u64, u64)>,
+    /// Whether the call's error said that all permits were taken.
+    pub(crate) is_contended: bool,
     pub(crate) requests: u64,
     /// Whether the call got a permit although a call that began clearly earlier was in that
     /// permit's queue.
@@ -89,6 +100,9 @@ impl Scenario {
             calls: vec![Call::default(); 200 + 4 * self.permits],
             locks: Vec::new(),
         });
+        if self.fault == Some(Fault::FullAfterOutage) {
+            world.borrow_mut().take_all_permits();
+        }
         let job = if self.permits > 8 { 2_000 * MS } else { 500 * MS };
         let mean = if self.fault == Some(Fault::LongJobs) { job * 157 / 100 } else { job };
         // Compute the mean time between two calls. Add one and a half round trips to the job's
@@ -149,8 +163,9 @@ impl<'a> Caller<'a> {
         let acquire = |permit, options, max| self.acquire(permit, options, max);
         let read = |node, after, _| self.read(node, after);
         let found = find_permit(search, &options, || self.elapsed(), acquire, read);
-        let Ok((guard, max_requests)) = found.await else {
-            return self.world.borrow_mut().give_up(self.call);
+        let (guard, max_requests) = match found.await {
+            Ok(found) => found,
+            Err(error) => return self.world.borrow_mut().give_up(self.call, &error),
         };
         self.world.borrow_mut().keep(guard.lock, max_requests);
         self.sleep(work).await;
@@ -180,6 +195,11 @@ impl<'a> Caller<'a> {
     async fn read(self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
         self.sleep(after.as_nanos() as u64).await;
         self.world.borrow_mut().calls[self.call].requests += 1;
+        let reads_last = self.world.borrow().scenario.bug == Some(Bug::OneReplyIsEnough);
+        let node = NodeId::new(NODES - 1).filter(|_| reads_last).unwrap_or(node);
+        if self.world.borrow().is_down(node) {
+            return None;
+        }
         if self.world.borrow().hangs(node) {
             self.sleep(1_000 * MS).await;
             return None;
@@ -264,6 +284,14 @@ impl World {
         }
     }
 
+    fn take_all_permits(&mut self) {
+        let ttl = Ttl::from_millis(3_600_000).expect("an hour");
+        let op = Op::Acquire { token: Token::new([0xff; 16], 1), ttl, proposal: None };
+        for Node { cell, readers } in self.nodes.iter_mut().flatten() {
+            readers.apply(cell, self.kernel.wall(), &op, &mut |_| unreachable!("nobody waits"));
+        }
+    }
+
     fn acquire(&mut self, call: usize, permit: usize, options: Options, max: u32) -> usize {
         let (Scenario { is_http, bug, .. }, waited) = (self.scenario, options.waited());
         let waits_since = options.can_wait().then_some(self.kernel.now());
@@ -315,12 +343,13 @@ impl World {
         })
     }
 
-    fn give_up(&mut self, call: usize) {
+    fn give_up(&mut self, call: usize, error: &Error) {
         let (now, wall) = (self.kernel.now(), self.kernel.wall());
         let is_free =
             |it: &usize| self.nodes[*it].iter().all(|node| node.cell.owner(wall).is_none());
         let free_for = (0..self.nodes.len()).filter(is_free).map(|it| now - self.used_at[it]).max();
         self.calls[call].failed = Some((now, free_for.unwrap_or(0)));
+        self.calls[call].is_contended = error.is_contended();
     }
 
     fn input(&mut self, lock: usize, input: impl FnOnce(&mut Session<&'static str>, Instant)) {
@@ -349,8 +378,13 @@ impl World {
     fn send(&mut self, lock: usize, node: NodeId, due: Due<Own>) {
         let delay = self.delay();
         let connection = (!self.scenario.is_http).then_some((self.locks[lock].call, node));
-        if !self.hangs(node) {
-            self.kernel.send(connection, delay, lock, due);
+        match due {
+            Due::Command(Command { id, .. }) if self.is_down(node) => {
+                let refusal = Input::Answer(id, Reply::Unknown, Hints::default());
+                self.kernel.send(None, 0, lock, Due::Input(refusal));
+            }
+            _ if self.hangs(node) => {}
+            _ => self.kernel.send(connection, delay, lock, due),
         }
     }
 
@@ -378,7 +412,21 @@ impl World {
     }
 
     fn hangs(&self, node: NodeId) -> bool {
-        node.index() == 0 && self.scenario.fault == Some(Fault::Hang)
+        let has_begun = self.kernel.now() >= OUTAGE_AT;
+        match self.scenario.fault {
+            Some(Fault::Hang) => node.index() == 0,
+            Some(Fault::Outage { hangs }) => has_begun && hangs && node.index() == 0,
+            Some(Fault::LongJobs | Fault::Deaths | Fault::FullAfterOutage) | None => false,
+        }
+    }
+
+    fn is_down(&self, node: NodeId) -> bool {
+        let has_begun = self.kernel.now() >= OUTAGE_AT;
+        match self.scenario.fault {
+            Some(Fault::Outage { .. }) => has_begun && node.index() < 2 && !self.hangs(node),
+            Some(Fault::FullAfterOutage) => !has_begun,
+            Some(Fault::LongJobs | Fault::Hang | Fault::Deaths) | None => false,
+        }
     }
 
     fn delay(&mut self) -> u64 {
