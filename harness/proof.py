@@ -22,7 +22,7 @@ solver z3 looks for a state and a step that contradict this. Then each assumptio
 | assumption for fences | who ensures it |
 | --- | --- |
 | two majorities share a node | as above |
-| no clock of a node is set back by as much as fences are remembered | you: the default is an hour |
+| no clock of a node is set back by as much as fences are remembered | you: the default is five minutes |
 | tokens are never used again | 16 random bytes |
 | the number rises with each owner | the scripts (R15) |
 | the first reader after a writer raises the number | the scripts (R19) |

@@ -28,7 +28,7 @@ export function has(who, call) {
 
     // An endpoint has no recipes, no inspection and no defaults, and one resource for each lock.
     // Its driver here passes no lock on.
-    const lacksSetting = ["plain", "fenceRetention", "defaultWait", "defaultHold"].some((it) => it in call);
+    const lacksSetting = ["plain", "defaultWait", "defaultHold"].some((it) => it in call);
     return ["lock", "extend", "crowd"].includes(call.op) && !lacksSetting && !Array.isArray(call.name);
 }
 
@@ -88,10 +88,10 @@ export const fenceOf = (lease) => Number(/fence\W+(\d+)/.exec(lease)?.[1]);
 
 const exitCodes = { 0: "ran", 3: "failed", 10: "done", 11: "running", 12: "denied", 64: "invalid", 65: "refused", 69: "outage", 75: "contended", 76: "lost" };
 
-function commandLine({ op, name, ttl, wait, nodeTimeout, renewUpTo, restartGuard, keyPrefix, permits, outerShared, ...flags }) {
+function commandLine({ op, name, ttl, wait, nodeTimeout, renewUpTo, restartGuard, fenceRetention, keyPrefix, permits, outerShared, ...flags }) {
     const times = (values) => Object.entries(values).flatMap(([flag, ms]) => (ms === undefined ? [] : [`--${flag}=${ms}ms`]));
     const set = (...names) => names.filter((flag) => flags[flag]).map((flag) => `--${flag}`);
-    const common = [...[name].flat(), ...times({ "node-timeout": nodeTimeout, "restart-guard": restartGuard }), ...set("plain"), "--exit-if-denied=12"];
+    const common = [...[name].flat(), ...times({ "node-timeout": nodeTimeout, "restart-guard": restartGuard, "fence-retention": fenceRetention }), ...set("plain"), "--exit-if-denied=12"];
     if (keyPrefix) common.push(`--key-prefix=${keyPrefix}`);
     const work = [...set("shared"), "--", "sh", "-c", 'echo "working $REDLATCH_FENCE"; read ending; [ "$ending" = ran ] || exit 3'];
     const run = ["run", ...common, ...times({ wait, "max-hold": renewUpTo }), ...(flags.fence === false ? ["--no-fence"] : [])];

@@ -163,9 +163,9 @@ export class Scene {
         return Promise.all(this.#servers.map(read));
     }
 
-    /** Checks that the key lives for about this long on a majority. */
-    async checkTtl(ms) {
-        const ttls = await Promise.all(this.#servers.map(({ client }) => client.pttl(this.#name)));
+    /** Checks that the key lives for about this long on a majority. `NAME` stands for the name. */
+    async checkTtl(ms, pattern = "NAME") {
+        const ttls = await Promise.all(this.#servers.map(({ client }) => client.pttl(pattern.replace("NAME", this.#name))));
         assert.ok(ttls.filter((ttl) => ttl <= ms && ttl > ms * 0.9).length >= 2, `${ttls}`);
     }
 

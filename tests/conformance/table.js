@@ -27,6 +27,7 @@ const user = (rights) => (scene) => scene.logIn(rights);
 const wrongPassword = (scene) => scene.logIn("+@all ~* &*", "wrong");
 const permits = (...numbers) => (scene) => Promise.all(numbers.map((number) => scene.set("lock", undefined, undefined, `#${number}`)));
 const lasts = (ms) => (scene) => scene.checkTtl(ms);
+const fenceLasts = (ms) => (scene) => scene.checkTtl(ms, "redlatch:fence:{NAME}");
 const fresh = (scene) => scene.declareFresh();
 const allow = (rights) => (scene) => scene.allow(rights);
 /** The work begins with a majority, so the last node may not have the key yet. */
@@ -177,6 +178,11 @@ export const table = {
             ]),
         ),
         "the keys on one node do not make a semaphore full": { given: [permits(1, 2), down(1, 2)], call: { ...permit, wait: 1000 }, outcome: "outage" },
+    },
+
+    "the nodes forget a fence": {
+        "after five minutes": { call: lock, work: [fenceLasts(300_000)], outcome: "ran" },
+        "or after the retention": { call: { ...lock, fenceRetention: DAY }, work: [fenceLasts(DAY)], outcome: "ran" },
     },
 
     "a busy client": {
@@ -485,8 +491,8 @@ export const table = {
     settings: Object.fromEntries(
         [
             ["a restart guard with the plain dialect", { ...lock, plain: true, restartGuard: HOUR }, "the plain dialect has no restart guard"],
-            ["a fence retention with it", { ...lock, plain: true, fenceRetention: HOUR }, "no fences to retain", { command: "it has no such setting" }],
-            ["a short fence retention", { ...lock, fenceRetention: 1000 }, "a minute or longer", { command: "it has no such setting" }],
+            ["a fence retention with it", { ...lock, plain: true, fenceRetention: HOUR }, "no fences to retain"],
+            ["a short fence retention", { ...lock, fenceRetention: 1000 }, "a minute or longer"],
             ["a restart guard of zero", { ...lock, restartGuard: 0 }, "the restart guard must be 1 ms to 100 years", { endpoint: "a `Ttl` cannot be zero" }],
             ["a ttl above the restart guard", { ...lock, restartGuard: 1000 }, "the ttl is longer than the restart guard"],
             ["a keep above it", { ...once, restartGuard: 60_000 }, /`keep`.*`restartGuard`.*`recoverAfter`/],

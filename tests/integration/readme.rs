@@ -133,7 +133,7 @@ fn the_reference_has_the_defaults_of_the_code() {
         format!(" to {} ms; over HTTP", config.node_timeout().as_millis()),
         format!("must have left | {} |", config.min_validity().as_millis()),
         format!("| {} % of the ttl plus {} ms |", drift_ms / 1000, drift_ms % 1000),
-        format!("keep a fence | {} h |", hours(Dialect::FENCE_RETENTION)),
+        format!("keep a fence | {} min |", Dialect::FENCE_RETENTION.as_secs() / 60),
     ] {
         assert!(include_str!("../../docs/reference.md").contains(&words), "{words}");
     }

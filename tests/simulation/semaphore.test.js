@@ -79,3 +79,29 @@ simulated("a waiter does not keep the errors of its attempts", async () => {
     // It has made about 10,000 attempts meanwhile.
     assert.ok(growth < 2_000_000, `${growth}`);
 });
+
+const usesOfTwentyMinutes = {
+    "one long hold": (semaphore) => semaphore.using(30_000, () => sleep(HOUR / 3)),
+    "one hold without renewals": (semaphore) => semaphore.using(2 * HOUR, () => sleep(HOUR / 3)),
+    "many short holds": async (semaphore) => {
+        while (world.now < HOUR / 3) await semaphore.using(30_000, () => sleep(900));
+    },
+};
+
+for (const [name, use] of Object.entries(usesOfTwentyMinutes)) {
+    simulated(`the nodes have the number of permits during ${name}, and not for long afterwards`, async () => {
+        const [node] = createNodes({ nodes: 1, trip: 10, cost: 0.02, fault: { kind: "outage", nodes: 0, from: 0, to: 0 } });
+        const execute = node.execute.bind(node);
+        const writes = [];
+        node.execute = (args) => {
+            if (args[1] === "exports#permits") writes.push([Math.round(world.now / 60_000), args[4]]);
+            return execute(args);
+        };
+
+        imitate("node");
+        await use(new Semaphore(new Redlatch([ioredis(node.connect())]), "exports", 2));
+        await sleep(HOUR);
+        assert.deepEqual(writes.slice(0, 5), [0, 4, 8, 12, 16].map((minute) => [minute, "300"]));
+        assert.ok(writes.at(-1)[0] <= 20, `${writes}`);
+    });
+}

@@ -129,8 +129,15 @@ async fn has_fence(redlatch: &Redlatch, resource: &str, fence: Option<u64>) -> O
 
     // Compare fences only for an exclusive lock, whose fence is stored on a majority of the nodes.
     // A reader's fence can be lower than the fences on the nodes.
-    let matches_fence =
-        |state| matches!(state, NodeState::Held { fence: Some(it), .. } if it == fence);
-    let mut states = inspection.nodes.into_iter().filter_map(|node| node.state.ok());
-    matches!(inspection.state, LockState::Held { .. }).then(|| states.any(matches_fence))
+    if !matches!(inspection.state, LockState::Held { .. }) {
+        return None;
+    }
+
+    // The nodes have forgotten the fence of a lock that is older than the fence retention.
+    let stored = inspection.nodes.into_iter().filter_map(|node| {
+        let Ok(NodeState::Held { fence, .. }) = node.state else { return None };
+        fence
+    });
+    let stored: Vec<u64> = stored.collect();
+    (!stored.is_empty()).then(|| stored.contains(&fence))
 }

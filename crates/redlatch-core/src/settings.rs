@@ -55,10 +55,15 @@ pub fn dialect(
         return Err("the restart guard must be 1 ms to 100 years, in whole milliseconds");
     };
     let fence_retention = fence_retention.unwrap_or(Dialect::FENCE_RETENTION);
-    if fence_retention.as_secs() < MIN_FENCE_RETENTION_SECS {
+    check_fence_retention(fence_retention)?;
+    Ok(Dialect::Scripts { restart_guard, fence_retention })
+}
+
+pub(crate) const fn check_fence_retention(retention: Duration) -> Result<(), Refusal> {
+    if retention.as_secs() < MIN_FENCE_RETENTION_SECS {
         return Err("the fence retention must be a minute or longer");
     }
-    Ok(Dialect::Scripts { restart_guard, fence_retention })
+    Ok(())
 }
 
 /// The error for a ttl that exceeds the restart guard. The guard is how long a restarted node is

@@ -16,7 +16,7 @@ pub struct Holder {
     /// The name of the client, such as `worker-7 (pid 4211)`. Set with `Builder::client_name`.
     pub name: Arc<str>,
     /// When the client acquired the lock, by the nodes' clocks. The time is read from the lock's
-    /// fence, so it is `None` if the lock has no fence.
+    /// fence, so it is `None` if the lock has no fence, or is older than the fence retention.
     pub since: Option<SystemTime>,
     /// `true` if no client will renew the key, because it holds a "done" mark, a "revoked" mark, or
     /// an application's record.

@@ -2,15 +2,14 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use redlatch_core::names::{PERMIT_COUNT, PERMIT_SEPARATOR};
 use redlatch_core::recipes::semaphore::{self, Search, Step};
 use redlatch_core::wire::Dialect;
-use redlatch_core::{NodeId, NodeSet};
+use redlatch_core::{Instant, NodeId, NodeSet};
 
 use crate::{Error, Options, Resources, Vote, Votes};
 
@@ -20,13 +19,15 @@ use crate::{Error, Options, Resources, Vote, Votes};
 pub struct Permits {
     pub name: Arc<str>,
     pub count: usize,
-    is_compared: Arc<AtomicBool>,
+    /// When the next [`comparison`](Self::comparison) is due.
+    compares_at: Arc<Mutex<Instant>>,
 }
 
 impl Permits {
     pub fn new(name: Arc<str>, count: usize) -> Result<Self, Error> {
+        let compares_at = Arc::new(Mutex::new(Instant::ZERO));
         match count {
-            1..=semaphore::MAX_PERMITS => Ok(Self { name, count, is_compared: Arc::default() }),
+            1..=semaphore::MAX_PERMITS => Ok(Self { name, count, compares_at }),
             _ => Err(Error::refused(semaphore::PERMITS_OUT_OF_RANGE)),
         }
     }
@@ -42,21 +43,42 @@ impl Permits {
         [b"MGET".to_vec()].into_iter().chain(keys).collect()
     }
 
-    /// Returns the command that checks whether clients agree on the number of permits. Returns
-    /// `None` after the first call.
+    /// Returns the command that checks whether clients agree on the number of permits, if a check
+    /// is due. Call this for each acquire, and while a permit is held.
     ///
     /// The command stores this client's number, and replies with the number that was stored before.
-    pub fn comparison(&self, key_prefix: &[u8], dialect: Dialect) -> Option<[Vec<u8>; 6]> {
+    /// The number expires, so that semaphores with single-use names do not fill the nodes.
+    pub fn comparison(
+        &self,
+        now: Instant,
+        key_prefix: &[u8],
+        dialect: Dialect,
+    ) -> Option<[Vec<u8>; 6]> {
+        let mut compares_at = self.compares_at();
+        if now < *compares_at {
+            return None;
+        }
+
         let retention = match dialect {
             Dialect::Scripts { fence_retention, .. } => fence_retention,
             Dialect::Plain { .. } => Dialect::FENCE_RETENTION,
         };
+        let retention = retention.min(semaphore::COUNT_RETENTION);
+        *compares_at = now.saturating_add(retention * semaphore::COUNT_REFRESH_PERCENT / 100);
+
         let key = self.key(key_prefix, PERMIT_COUNT);
         let count = self.count.to_string();
-        let seconds = semaphore::COUNT_RETENTION.min(retention).as_secs().to_string();
+        let seconds = retention.as_secs().to_string();
+        Some(["SET".into(), key, count.into(), "EX".into(), seconds.into(), "GET".into()])
+    }
 
-        let command = ["SET".into(), key, count.into(), "EX".into(), seconds.into(), "GET".into()];
-        (!self.is_compared.swap(true, Ordering::Relaxed)).then_some(command)
+    /// Returns the time until the next [`comparison`](Self::comparison) is due.
+    pub fn until_comparison(&self, now: Instant) -> Duration {
+        self.compares_at().saturating_duration_since(now)
+    }
+
+    fn compares_at(&self) -> MutexGuard<'_, Instant> {
+        self.compares_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn key(&self, key_prefix: &[u8], which: impl std::fmt::Display) -> Vec<u8> {

@@ -659,6 +659,23 @@ fn workers_that_take_permits_again_and_again_do_not_overtake_a_waiter_on_sockets
 }
 
 #[test]
+fn the_number_of_permits_is_stored_again_for_as_long_as_a_semaphore_is_in_use() {
+    for (holds, length) in [(1, 900 * SECOND), (1_000, SECOND * 9 / 10)] {
+        let world = World::of(1);
+        let semaphore = world.client().semaphore("exports", 2).unwrap();
+        world.run(async {
+            for _ in 0..holds {
+                semaphore.using(3_600 * SECOND, async |_| world.sleep(length).await).await.unwrap();
+            }
+        });
+        world.pass(3_600 * SECOND);
+
+        let minutes: Vec<_> = world.comparisons.take().iter().map(|it| it.as_secs() / 60).collect();
+        assert_eq!(minutes, [0, 4, 8, 12], "{holds} holds");
+    }
+}
+
+#[test]
 fn calls_that_are_not_polled_keep_no_slots() {
     let world = World::of(1);
     let client = world.http_client();

@@ -356,7 +356,7 @@ impl Problem {
                 warning(
                     "evicts",
                     format!("may evict {what} when its memory is full (maxmemory-policy {policy})"),
-                    "set `maxmemory-policy noeviction`, and use a separate server for locks; the fence of each name takes memory for an hour",
+                    "set `maxmemory-policy noeviction`, and use a separate server for locks",
                 )
             }
             Self::NotPersistent => warning(

@@ -40,6 +40,21 @@ async fn a_lock_is_renewed_for_hours_and_lost_in_time() {
     assert!(TTL / 2 < held_for && held_for <= TTL, "{held_for:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_number_of_permits_is_stored_again_for_as_long_as_a_semaphore_is_in_use() {
+    for (holds, length) in [(1, HOUR / 4), (1_000, Duration::from_millis(900))] {
+        let (redlatch, network) = Network::start(1, Duration::ZERO);
+        let semaphore = redlatch.semaphore("exports", 2).expect("permits");
+        for _ in 0..holds {
+            semaphore.using(HOUR, async |_| sleep(length).await).await.expect("a free permit");
+        }
+        sleep(HOUR).await;
+
+        let minutes: Vec<_> = network.comparisons().iter().map(|it| it.as_secs() / 60).collect();
+        assert_eq!(minutes, [0, 4, 8, 12], "{holds} holds");
+    }
+}
+
 async fn use_lock(redlatch: Redlatch, name: String) {
     let guard = redlatch.acquire(name, TTL).await.expect("a free lock");
     guard.extend().await.expect("an extension");

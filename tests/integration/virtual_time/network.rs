@@ -44,6 +44,8 @@ struct State {
     lost_node: Option<usize>,
     is_cluster: bool,
     commands: u64,
+    /// When a node got a semaphore's number of permits.
+    comparisons: Vec<Duration>,
 }
 
 struct Request {
@@ -65,6 +67,7 @@ impl Network {
             lost_node: None,
             is_cluster: false,
             commands: 0,
+            comparisons: Vec::new(),
         };
         let network = Arc::new(Self { began, command_time, state: Mutex::new(state) });
 
@@ -103,6 +106,10 @@ impl Network {
     /// Counts the commands that all nodes have run.
     pub(crate) fn commands(&self) -> u64 {
         self.state().commands
+    }
+
+    pub(crate) fn comparisons(&self) -> Vec<Duration> {
+        self.state().comparisons.clone()
     }
 
     /// Returns `true` if a majority has a key for this resource.
@@ -151,6 +158,11 @@ impl Network {
             && let Some(reply) = describe_cluster(&arguments(command))
         {
             return Ok(reply);
+        }
+
+        if let [b"SET", _, _, b"EX", _, b"GET"] = arguments(command)[..] {
+            self.state().comparisons.push(self.began.elapsed());
+            return Ok(Value::Nil);
         }
 
         let error = |text| RedisError::from((ErrorKind::Client, text));

@@ -43,6 +43,7 @@ pub(crate) struct Settings {
     pub(crate) grace: Option<Duration>,
     pub(crate) node_timeout: Option<Duration>,
     restart_guard: Option<Duration>,
+    fence_retention: Option<Duration>,
     pub(crate) key_prefix: Option<String>,
     anonymous: bool,
     accept_other_nodes: bool,
@@ -110,6 +111,7 @@ impl Settings {
             nodes,
             node_timeout: flags.node_timeout.or(file.node_timeout),
             restart_guard: flags.restart_guard.or(file.restart_guard),
+            fence_retention: flags.fence_retention.or(file.fence_retention),
             key_prefix: flags.key_prefix.clone().or(file.key_prefix),
             anonymous: flags.anonymous || file.anonymous,
             accept_other_nodes: flags.accept_other_nodes || file.accept_other_nodes,
@@ -214,6 +216,9 @@ impl Settings {
         }
         if let Some(max_ttl) = self.restart_guard {
             builder = builder.restart_guard(max_ttl);
+        }
+        if let Some(retention) = self.fence_retention {
+            builder = builder.fence_retention(retention);
         }
         if self.accept_other_nodes {
             builder = builder.accept_other_nodes();

@@ -36,6 +36,18 @@ fn a_job_below_its_own_lock_fails_and_is_not_done() {
 }
 
 #[test]
+fn a_job_below_its_own_lock_fails_after_the_nodes_have_forgotten_the_fence() {
+    let cluster = Cluster::start(1);
+    let inner = format!("'{REDLATCH}' run --wait 0 --exit-if-running 0 job -- echo ran");
+    let script = format!("echo started; cat; {inner}");
+    let mut outer = started(&cluster, &["run", "--keep-nodes", "job"], &script);
+
+    assert_eq!(cluster[0].query::<u32>(&["DEL", "redlatch:fence:{job}"]), 1);
+    drop(outer.stdin());
+    outer.end().with_code(75).assert_stderr_contains("locks are not re-entrant");
+}
+
+#[test]
 fn the_same_name_under_another_prefix_or_on_other_nodes_is_another_lock() {
     let cluster = Cluster::start(1);
     let levels = ["job", "--key-prefix a: --once 10m job"];

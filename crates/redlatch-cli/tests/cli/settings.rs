@@ -131,6 +131,7 @@ fn all_documented_keys_are_known_and_others_are_refused_by_name() {
         ("nodes = [\"redis://:sesame@a\"", "line 1 is not TOML"),
         ("nodes = [\"redis://:sesame@a\n\"]", "line 2 is not TOML"),
         ("wait = \"1s\"\nwait = \"sesame\"", "line 2 is not TOML"),
+        ("fence_retention = \"59s\"\nnodes = [\"redis://a\"]", "a minute or longer"),
         ("restart_guard = \"1m\"\nplain = true\nnodes = [\"redis://a\"]", "restart guard"),
     ];
     for (text, expected) in cases {

@@ -68,6 +68,7 @@ pub struct Endpoint {
     quorum: Quorum,
     key_prefix: String,
     restart_guard: Option<Ttl>,
+    fence_retention: Duration,
     list: NodeList,
     clock: NodeClock,
     /// The latest `now` that the driver has passed in.
@@ -142,6 +143,7 @@ impl Endpoint {
             quorum,
             key_prefix: String::new(),
             restart_guard: None,
+            fence_retention: Dialect::FENCE_RETENTION,
             list: NodeList::new(quorum, names.iter().map(String::as_bytes)),
             clock: NodeClock::new(quorum),
             now: Instant::ZERO,
@@ -171,6 +173,17 @@ impl Endpoint {
     #[must_use]
     pub fn with_restart_guard(self, max_ttl: Ttl) -> Self {
         Self { restart_guard: Some(max_ttl), ..self }
+    }
+
+    /// Sets how long nodes remember the last fence of a lock. Default: 5 min after the grant, by
+    /// the clock of the node. Fences stay in order unless a node's clock is set back by more than
+    /// the retention, or it fails over to a replica that is so far behind.
+    ///
+    /// # Errors
+    /// If `retention` is shorter than a minute.
+    pub fn with_fence_retention(self, retention: Duration) -> Result<Self, Error> {
+        settings::check_fence_retention(retention).map_err(Error::invalid)?;
+        Ok(Self { fence_retention: retention, ..self })
     }
 
     /// Keeps an idle connection open for this long, instead of a second. A service needs that if a
@@ -458,8 +471,8 @@ impl Endpoint {
     }
 
     const fn dialect(&self) -> Dialect {
-        let fence_retention = Dialect::FENCE_RETENTION;
-        Dialect::Scripts { restart_guard: self.restart_guard, fence_retention }
+        let Self { restart_guard, fence_retention, .. } = *self;
+        Dialect::Scripts { restart_guard, fence_retention }
     }
 
     fn wire<'a>(&'a self, key: &'a str) -> Result<Wire<'a>, Error> {

@@ -41,6 +41,10 @@ pub const PERMITS_OUT_OF_RANGE: Refusal = "a semaphore has 1 to 100 permits";
 /// on the nodes to detect that another client uses a different number. The nodes forget it sooner
 /// if the fence retention is shorter.
 pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
+/// A client that acquires or holds a permit stores its number again after this part of the time for
+/// which the nodes remember it. A higher value leaves too little room for a late timer, and a lower
+/// one costs a Worker more requests.
+pub const COUNT_REFRESH_PERCENT: u32 = 80;
 /// In native Rust and in Node.js, at most 4 × permits + 16 calls concurrently search for a permit
 /// of one semaphore. Further calls queue in the client. Without this limit, thousands of calls
 /// would spend their time polling.

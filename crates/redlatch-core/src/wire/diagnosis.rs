@@ -208,7 +208,7 @@ impl Diagnosis {
                 "the restart guard does not work with a Redis Cluster, and resources of one lock need the same {hash tag}"
             }
             Self::Full => {
-                "free memory, or raise `maxmemory`; the fence of each name stays for an hour, which the Rust and JavaScript clients can shorten (`fence_retention`, `fenceRetention`)"
+                "free memory, or raise `maxmemory`; the fence of each name stays for five minutes by default (`fence_retention`, `fenceRetention`, `--fence-retention`)"
             }
             Self::Protected => {
                 "give the server a password (`requirepass`), and put it into the address"

@@ -29,8 +29,8 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// How long fence numbers are kept by default: an hour.
-    pub const FENCE_RETENTION: Duration = Duration::from_secs(60 * 60);
+    /// How long fence numbers are kept by default: five minutes.
+    pub const FENCE_RETENTION: Duration = Duration::from_secs(5 * 60);
     /// Scripts without a restart guard.
     pub const SCRIPTS: Self =
         Self::Scripts { restart_guard: None, fence_retention: Self::FENCE_RETENTION };

@@ -54,6 +54,8 @@ pub(crate) struct World {
     count: Rc<Cell<u64>>,
     congested_until: Rc<Cell<Duration>>,
     pub(crate) requests: Rc<Cell<usize>>,
+    /// When a node got a semaphore's number of permits.
+    pub(crate) comparisons: Rc<RefCell<Vec<Duration>>>,
 }
 
 impl World {
@@ -196,10 +198,14 @@ impl World {
         let now = (START + time).as_millis() as u64;
         let mut node = self.nodes[index].borrow_mut();
         match *args {
-            // Commands outside the lock protocol: client names.
+            // Commands outside the lock protocol: client names and numbers of permits.
             [b"SET", key, text, b"EX", _] => {
                 self.texts.borrow_mut().insert(key.to_vec(), text.to_vec());
                 Reply::Status("OK")
+            }
+            [b"SET", _, _, b"EX", _, b"GET"] => {
+                self.comparisons.borrow_mut().push(time);
+                Reply::Nil
             }
             [b"GET", key] => {
                 self.texts.borrow().get(key).map_or(Reply::Nil, |text| Reply::Bytes(text.clone()))

@@ -1,5 +1,6 @@
 //! Lets a limited number of clients do something at the same time.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::client::Redlatch;
 use crate::diagnostic::Problem;
 use crate::ending::Cleanups;
 use crate::guard::{Guard, LeaseView};
-use crate::node::lookup;
+use crate::node::{Node, lookup};
 use crate::{clock, inspect};
 
 /// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
@@ -114,6 +115,7 @@ impl Semaphore {
 
         let (guard, _) = found.map_err(|error| error.of_semaphore(&permits.name))?;
         guard.record(since);
+        self.compare_permits_while_held(guard.view());
         Ok(guard)
     }
 
@@ -162,22 +164,31 @@ impl Semaphore {
         guard.conclude_and_release(ended).await
     }
 
-    /// Checks in the background whether another client uses a different number of permits, and
-    /// reports a diagnostic if so. Only the first call does the check.
+    /// Checks in the background whether another client uses a different number of permits, if a
+    /// check is due.
     fn compare_permits(&self) {
         let inner = &self.redlatch.inner;
         let dialect = inner.dialect.with(Compare::Script);
-        let Some(args) = self.permits.comparison(&inner.key_prefix, dialect) else { return };
-        let semaphore = self.permits.name.clone();
-        let ours = self.permits.count;
+        let Some(args) = self.permits.comparison(clock::now(), &inner.key_prefix, dialect) else {
+            return;
+        };
 
-        self.redlatch.in_background(move |nodes| async move {
-            let previous = lookup::query_all(&nodes, redis::Cmd::new().arg(&args)).await;
-            let other = |text: Option<String>| text?.parse().ok().filter(|it| *it != ours);
-            for (node, text) in nodes.iter().zip(previous) {
-                if let Some(theirs) = other(text) {
-                    node.report(Problem::OtherPermits { semaphore, ours, theirs });
-                    break;
+        let permits = self.permits.clone();
+        self.redlatch.in_background(|nodes| async move { compare(&permits, &nodes, &args).await });
+    }
+
+    /// Repeats that check until the permit is released or lost.
+    fn compare_permits_while_held(&self, permit: LeaseView) {
+        let inner = &self.redlatch.inner;
+        let dialect = inner.dialect.with(Compare::Script);
+        let key_prefix = inner.key_prefix.clone();
+        let permits = self.permits.clone();
+
+        self.redlatch.in_background(|nodes| async move {
+            let mut end = pin!(permit.into_end());
+            while clock::timeout(permits.until_comparison(clock::now()), &mut end).await.is_err() {
+                if let Some(args) = permits.comparison(clock::now(), &key_prefix, dialect) {
+                    compare(&permits, &nodes, &args).await;
                 }
             }
         });
@@ -199,5 +210,19 @@ impl Semaphore {
 
         // A free permit has no key, and its nil reply is converted to an empty `Vec`.
         redis::from_redis_value(reply.await.ok()?.ok()?).ok()
+    }
+}
+
+/// Sends a [`Permits::comparison`], and reports a diagnostic if a node had another number.
+async fn compare(permits: &Permits, nodes: &[Arc<Node>], args: &[Vec<u8>]) {
+    let ours = permits.count;
+    let previous = lookup::query_all(nodes, redis::Cmd::new().arg(args)).await;
+
+    let other = |text: Option<String>| text?.parse().ok().filter(|it| *it != ours);
+    for (node, text) in nodes.iter().zip(previous) {
+        if let Some(theirs) = other(text) {
+            node.report(Problem::OtherPermits { semaphore: permits.name.clone(), ours, theirs });
+            break;
+        }
     }
 }

@@ -10,7 +10,6 @@
 //! | lossy | yes | yes |
 //! | asynchronous | no | yes |
 
-use redlatch_core::wire::Dialect;
 
 use crate::plan::{Fault, FaultKind, Keep, Plan, PlanError, Profile, Shape, Target};
 
@@ -26,8 +25,10 @@ pub(crate) const CLOCK_ORDER_GAP_MS: u64 = 2 * (TOLERATED_CLOCK_ERROR_MS + ROUND
 /// is one second longer, because a reader's fence uses the time in whole seconds.
 pub(super) const READER_CLOCK_ORDER_GAP_MS: u64 = CLOCK_ORDER_GAP_MS + 1_000;
 
-/// How long nodes keep fence numbers, in milliseconds.
-pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
+/// How long simulated nodes keep fence numbers, in milliseconds. This is longer than the clients'
+/// default: the checker excuses disordered fences after clock jumps of half the retention, so a
+/// shorter one would excuse more runs.
+pub(crate) const FENCE_RETENTION_MS: u64 = 60 * 60 * 1_000;
 /// Half of the fence retention. If clock jumps add up to this much, a fence number may expire
 /// before the node's clock has passed it, or while a client relies on it.
 const FENCE_EXPIRING_JUMP_US: u64 = FENCE_RETENTION_MS * 1_000 / 2;

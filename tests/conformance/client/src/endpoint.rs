@@ -33,6 +33,9 @@ fn start(arguments: &Arguments) -> Result<(Arc<Driver>, Config), Error> {
     if let Some(max_ttl) = arguments.time("restartGuard") {
         endpoint = endpoint.with_restart_guard(Ttl::new(max_ttl)?);
     }
+    if let Some(retention) = arguments.time("fenceRetention") {
+        endpoint = endpoint.with_fence_retention(retention)?;
+    }
 
     let time = |name| arguments.time(name).unwrap_or_default();
     let mut config = Config::new(endpoint.quorum(), Ttl::new(time("ttl"))?)?

@@ -24,9 +24,9 @@ export interface ClientOptions extends Omit<JobOptions, "shared" | "signal"> {
      */
     readonly restartGuard?: number;
     /**
-     * How long nodes remember the last fence of a lock, in ms. Default: 1 hour after the grant, by
-     * the clock of the node. Fences stay in order as long as no clock is set back by more than the
-     * retention.
+     * How long nodes remember the last fence of a lock, in ms. Default: 5 minutes after the grant,
+     * by the clock of the node; the minimum is 1 minute. Fences stay in order unless a node's clock
+     * is set back by more than the retention, or it fails over to a replica that is so far behind.
      */
     readonly fenceRetention?: number;
     /**

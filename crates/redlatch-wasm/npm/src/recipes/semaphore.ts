@@ -67,7 +67,8 @@ export class Semaphore {
     readonly #redlatch: Client;
     readonly #name: string;
     readonly #locks: readonly string[];
-    #comparison: Promise<void> | undefined;
+    /** When the next comparison of permit counts is due, by the monotonic clock. */
+    #comparesAt = -Infinity;
 
     constructor(redlatch: Client, name: string, permits: number) {
         if (!Number.isInteger(permits) || permits < 1 || permits > constants.MAX_PERMITS) {
@@ -108,6 +109,8 @@ export class Semaphore {
                 (await lines.enter(line, wait, options.signal));
         }
 
+        const compare = this.#compareIfDue.bind(this, context);
+
         // A call that timed out in the line still looks for a free permit once.
         const found = withCore(context, async (core) => {
             const call = { ...options, wait };
@@ -115,9 +118,9 @@ export class Semaphore {
             const waited = clock.performance() - arrival;
 
             try {
-                return await search.run(waited, () => {
-                    this.#comparison ??= this.#comparePermitCounts(context);
-                });
+                const permit = await search.run(waited, compare);
+                permit.hold.whileHeld = compare;
+                return permit;
             } catch (error) {
                 if (!(error instanceof AcquireError)) throw error;
 
@@ -158,13 +161,22 @@ export class Semaphore {
         error.message = `semaphore ${name}${problem}`;
     }
 
+    /** Compares permit counts at the first call, and again before the nodes forget this one. */
+    #compareIfDue(context: Context): void {
+        const now = context.clock.performance();
+        if (now < this.#comparesAt) return;
+
+        const { fenceRetention = constants.FENCE_RETENTION } = context.options;
+        const retention = Math.min(fenceRetention, constants.COUNT_RETENTION);
+        this.#comparesAt = now + (retention * constants.COUNT_REFRESH_PERCENT) / 100;
+        void this.#comparePermitCounts(context, Math.floor(retention / 1000));
+    }
+
     /** Publishes `redlatch:other-permits` if another client uses a different permit count. */
-    async #comparePermitCounts(context: Context): Promise<void> {
+    async #comparePermitCounts(context: Context, seconds: number): Promise<void> {
         const semaphore = this.#name;
         const ours = this.#locks.length;
         const key = context.keyPrefix + semaphore + PERMIT_SEPARATOR + constants.PERMIT_COUNT;
-        const { fenceRetention = constants.FENCE_RETENTION } = context.options;
-        const seconds = Math.floor(Math.min(fenceRetention, constants.COUNT_RETENTION) / 1000);
 
         const previous = await queryAll(context, [
             "SET",

@@ -120,6 +120,9 @@ impl Semaphore {
         if inner.is_http {
             guard.set_max_commands(max_requests);
         }
+
+        let semaphore = self.clone();
+        guard.driver().host.while_held.get_or_init(|| Box::new(move || semaphore.compare_permits()));
         Ok(guard)
     }
 
@@ -168,12 +171,11 @@ impl Semaphore {
         guard.run_and_release(work).await
     }
 
-    /// Checks once, in the background, that other clients use the same number of permits.
+    /// Checks in the background that other clients use the same number of permits, if that is due.
     fn compare_permits(&self) {
         let inner = self.redlatch.inner.clone();
-        let Some(command) = self.permits.comparison(&inner.key_prefix, inner.dialect) else {
-            return;
-        };
+        let command = self.permits.comparison(inner.now(), &inner.key_prefix, inner.dialect);
+        let Some(command) = command else { return };
         let Permits { name, count, .. } = self.permits.clone();
 
         self.redlatch.inner.runtime.spawn(Box::pin(async move {
