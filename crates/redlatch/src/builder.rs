@@ -466,9 +466,10 @@ impl Builder {
     /// Disables batching. By default, the commands of locks that are ready at the same moment go to
     /// a standalone server in one script.
     ///
-    /// The client detects a proxy that shards keys by their hashes, and sends it no batches. It
-    /// cannot detect a proxy that shards by key *prefix* and forwards `INFO`. Disable batching
-    /// behind such a proxy, which would run a whole batch on the server of the batch's first key.
+    /// A batch has only names that agree up to the first colon after the key prefix, or that have
+    /// no such colon. The client also detects a proxy that shards keys by their hashes, and sends
+    /// it no batches. Disable batching behind a proxy that routes by any other part of the key and
+    /// forwards `INFO`: it would run a whole batch on the server of the batch's first key.
     ///
     /// A batch has up to 64 commands, and the client never waits to fill one. If a node rejects a
     /// batch, the client resends its commands separately. Your own connections and transports never

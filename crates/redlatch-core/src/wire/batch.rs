@@ -3,7 +3,8 @@
 //!
 //! A batch consists of `EVALSHA BATCH`, the number of keys, the keys of all commands, a word with
 //! one letter for each command's kind, and the variable arguments of all commands. Its keys can be
-//! in different cluster slots, so only a standalone server may get a batch.
+//! in different cluster slots, so only a standalone server may get a batch. All its locks have the
+//! same [`route`].
 //!
 //! The batch script handles only the usual cases. In any other case it skips the command, and the
 //! client resends that command alone.
@@ -38,6 +39,18 @@ pub const SHARD_SAMPLES: u64 = 64;
 pub const MIN_CHECK_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum backoff between two shard checks.
 pub const MAX_CHECK_PAUSE: Duration = Duration::from_secs(60);
+
+/// Returns the part of a lock's key on which all commands of a batch must agree: the name up to and
+/// including its first colon, or nothing if it has none. The key begins with `prefix_len` bytes of
+/// key prefix.
+///
+/// A proxy may choose the server by that part of the key, and would run a whole batch on the server
+/// of its first key. A shard check cannot detect that, because its keys all begin alike.
+#[must_use]
+pub fn route(key: &[u8], prefix_len: usize) -> &[u8] {
+    let name = key.get(prefix_len..).unwrap_or_default();
+    name.iter().position(|byte| *byte == b':').map_or(&[], |colon| &name[..=colon])
+}
 
 /// A form of command that can be in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -119,10 +119,7 @@ struct Queue {
 
 impl Queue {
     fn close_batch(&mut self) {
-        if let Some(len) = self.batcher.close(&mut self.unsent) {
-            let members = self.waiting.drain(self.waiting.len() - len..).collect();
-            self.waiting.push_back(Recipient::Batch(members));
-        }
+        self.batcher.close(&mut self.unsent, &mut self.waiting, Recipient::Batch);
     }
 
     /// Returns the recipient of the next reply.
@@ -204,7 +201,7 @@ impl Socket {
             let start = queue.unsent.len();
             queue.unsent.extend_from_slice(command);
             if let Some(parts) = parts {
-                queue.batcher.add(start, parts);
+                queue.batcher.add(start, command, parts);
             }
 
             queue.in_flight += 1;

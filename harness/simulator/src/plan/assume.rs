@@ -10,7 +10,6 @@
 //! | lossy | yes | yes |
 //! | asynchronous | no | yes |
 
-
 use crate::plan::{Fault, FaultKind, Keep, Plan, PlanError, Profile, Shape, Target};
 
 /// How far a client's proposed fence, which is its wall-clock time, may be from a node's clock.

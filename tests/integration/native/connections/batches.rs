@@ -223,7 +223,7 @@ fn shard_of(key: &[u8]) -> usize {
 
 /// Starts a proxy for one connection. It sends a script to the server of its first key, and all
 /// other commands, `INFO` too, to the first server.
-fn start_sharding_proxy(servers: &[RedisServer; 2]) -> String {
+fn start_sharding_proxy(servers: &[RedisServer; 2], shard_of: fn(&[u8]) -> usize) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("redis://{}", listener.local_addr().expect("its address"));
     let connect = |server: &RedisServer| TcpStream::connect(server.addr()).expect("a server");
@@ -257,7 +257,7 @@ async fn behind_a_proxy_that_shards_and_passes_info_on_each_lock_is_on_its_own_s
     for (name, has_scripts) in names.into_iter().zip([true, false]) {
         let servers = [RedisServer::start(), RedisServer::start()];
         servers.iter().filter(|_| has_scripts).for_each(load_scripts);
-        let redlatch = client(client_builder(), start_sharding_proxy(&servers)).await;
+        let redlatch = client(client_builder(), start_sharding_proxy(&servers, shard_of)).await;
         for _ in 0..6 {
             let acquire = |number| redlatch.try_acquire(name(number), endless());
             let guards = ends(join_all((0..50).map(acquire))).await;
@@ -270,6 +270,36 @@ async fn behind_a_proxy_that_shards_and_passes_info_on_each_lock_is_on_its_own_s
             ends(join_all(guards.into_iter().flatten().map(Guard::release))).await;
         }
     }
+}
+
+#[tokio::test]
+async fn behind_a_proxy_that_routes_by_prefix_each_lock_is_on_its_own_server() {
+    let route_of = |key: &[u8]| usize::from(key.starts_with(b"app:lock:user:"));
+    let servers = [server_with_scripts(), server_with_scripts()];
+    let proxy = start_sharding_proxy(&servers, route_of);
+    let redlatch = client(client_builder().key_prefix("app:lock:"), proxy).await;
+    until_batches(&redlatch, &servers[0]).await;
+
+    // The routes alternate. Every tenth name has a route of its own, and is sent alone.
+    let name = |it: usize| match it % 10 {
+        9 => format!("{it}:rare"),
+        _ => format!("{}{it}", ["job:", "user:", "user"][it % 3]),
+    };
+    let scripts = || servers.iter().map(scripts_run).sum::<usize>();
+    let before = scripts();
+    let acquire = |number| redlatch.try_acquire(name(number), endless());
+    let guards = ends(join_all((0..LOCKS).map(acquire))).await;
+    assert!(scripts() - before < LOCKS / 2, "{}", scripts() - before);
+
+    for (number, guard) in guards.iter().enumerate() {
+        let key = format!("app:lock:{}", name(number));
+        let server = &servers[route_of(key.as_bytes())];
+        let fence = server.query::<Option<u64>>(&["GET", &format!("redlatch:fence:{{{key}}}")]);
+        assert!(server.query::<bool>(&["EXISTS", &key]), "{key}");
+        assert_eq!(guard.as_ref().map(Guard::fence), Ok(fence), "{key}");
+    }
+    let released = ends(join_all(guards.into_iter().flatten().map(Guard::release))).await;
+    assert_eq!(released.into_iter().find(Result::is_err), None);
 }
 
 #[tokio::test]

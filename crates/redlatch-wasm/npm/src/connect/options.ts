@@ -31,7 +31,8 @@ export interface ConnectOptions extends ClientOptions {
      */
     readonly binding?: Binding | readonly (Binding | undefined)[] | undefined;
     /**
-     * Set this to `false` behind a proxy that routes by key prefix.
+     * Set this to `false` behind a proxy that routes neither by hash nor by a name's part up to its
+     * first colon.
      *
      * A batch is one script for up to 64 concurrent commands. `connect`, `ioredis` and `nodeRedis`
      * send batches, but the drop-in for node-redlock does not. The releases of `using` always join

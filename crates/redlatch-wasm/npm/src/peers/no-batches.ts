@@ -3,7 +3,7 @@
 import type { Node } from "../base/node.js";
 import type { Send } from "./query.js";
 
-export function withBatches(_node: Node, sendAlone: Send): Send {
+export function withBatches(_node: Node, _keyPrefix: string, sendAlone: Send): Send {
     return sendAlone;
 }
 

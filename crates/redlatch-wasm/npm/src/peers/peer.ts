@@ -26,7 +26,7 @@ export interface Peer extends Pick<Node, "address" | "isHttp" | "isOrdered" | "t
 /**
  * Creates the peer of a node. Its `send` adds batching, and falls back from `EVALSHA` to `EVAL`.
  */
-export function peerOf(core: Core, node: Node, name: string): Peer {
+export function peerOf(core: Core, node: Node, name: string, keyPrefix: string): Peer {
     const scripts = new ScriptCalls(core, node);
     return {
         name,
@@ -36,7 +36,7 @@ export function peerOf(core: Core, node: Node, name: string): Peer {
         timeoutHint: node.timeoutHint,
         needsSignal: () => (node.send as OwnSend).ignoresSignal !== node.send,
         health: (node.send as OwnSend).health,
-        send: withBatches(node, scripts.run.bind(scripts)),
+        send: withBatches(node, keyPrefix, scripts.run.bind(scripts)),
         scripts,
         backlog: new Backlog(),
     };

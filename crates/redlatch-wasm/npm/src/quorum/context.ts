@@ -101,7 +101,7 @@ export function createContext(
         clock,
         platform,
         notifications: new Notifications(nodes),
-        nodes: nodes.map((node, index) => peerOf(core, node, names[index] as string)),
+        nodes: nodes.map((node, index) => peerOf(core, node, names[index] as string, keyPrefix)),
         isHttp,
         isMetered: makesSubrequests && hasIsolatedRequests(),
         link,

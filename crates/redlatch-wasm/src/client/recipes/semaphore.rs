@@ -122,7 +122,11 @@ impl Semaphore {
         }
 
         let semaphore = self.clone();
-        guard.driver().host.while_held.get_or_init(|| Box::new(move || semaphore.compare_permits()));
+        guard
+            .driver()
+            .host
+            .while_held
+            .get_or_init(|| Box::new(move || semaphore.compare_permits()));
         Ok(guard)
     }
 
