@@ -129,7 +129,7 @@ fn the_reference_has_the_defaults_of_the_code() {
     for words in [
         format!("| wait | {} s", Options::WAIT.as_secs()),
         format!("| {least} to {most} ms |"),
-        format!("| {} h for work", hours(Options::MAX_HOLD)),
+        format!("with a warning after {} h;", redlatch_core::settings::LONG_HOLD.as_secs() / 3600),
         format!(" to {} ms; over HTTP", config.node_timeout().as_millis()),
         format!("must have left | {} |", config.min_validity().as_millis()),
         format!("| {} % of the ttl plus {} ms |", drift_ms / 1000, drift_ms % 1000),

@@ -8,7 +8,7 @@ import { simulated } from "./simulated.js";
 import { all, at, createInvocation, imitate, sleep, world } from "./world.js";
 
 const require = createRequire(`${FRESH}/`);
-const { Redlatch, Semaphore, handOver, ioredis, isDone, nodeRedis, runOnce, upstash } = require("redlatch");
+const { Redlatch, Semaphore, handOver, ioredis, isDone, lead, nodeRedis, runOnce, upstash } = require("redlatch");
 const Redlock = require("redlatch/redlock").default;
 const [TTL, HOUR] = [60_000, 3_600_000];
 
@@ -51,6 +51,30 @@ simulated("on Supabase, the waiters of a client line up as in Node.js", async (t
 
     const [inNode, onSupabase] = [await commands("node"), await commands("supabase")];
     assert.ok(onSupabase < 1.2 * inNode, `${onSupabase} commands instead of ${inNode}`);
+});
+
+simulated("work keeps its lock for hours, and is reported once unless it has a limit", async (t) => {
+    const { mock } = t.mock.method(process, "emitWarning", () => {});
+    const reported = () => mock.calls.map(({ arguments: [text] }) => /`(.*)` has been held for an hour/.exec(text)[1]).sort();
+    const client = service(nodesOf({ nodes: 1 }));
+    const work = () => sleep(2.2 * HOUR);
+
+    const limited = assert.rejects(client.using("limited", TTL, { renewUpTo: 1.5 * HOUR }, work), { loss: "maxHold" });
+    const calls = Promise.all([
+        client.using("report", TTL, work),
+        client.using("daily", 24 * HOUR, work),
+        new Semaphore(client, "pool", 1).using(TTL, work),
+        runOnce(client, "job", 1, TTL, work),
+        lead(client, "leader", TTL, work),
+        client.using("endless", TTL, { renewUpTo: Infinity }, work),
+    ]);
+
+    await sleep(HOUR - 1000);
+    assert.deepEqual(reported(), []);
+    await sleep(2000);
+    assert.equal(reported().length, 4);
+    await Promise.all([calls, limited]);
+    assert.deepEqual(reported(), ["daily", "job@1", "pool#1", "report"]);
 });
 
 simulated("a free permit takes one round trip and one request to each node", async () => {

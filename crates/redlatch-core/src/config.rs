@@ -35,6 +35,8 @@ pub struct Config {
     /// `recipes::once::winner` for the reason.
     surplus_ms: u32,
     is_shared: bool,
+    /// Set by `settings::for_work`.
+    reports_long_hold: bool,
 }
 
 impl Config {
@@ -58,6 +60,7 @@ impl Config {
             min_validity_nanos: 0,
             surplus_ms: 0,
             is_shared: false,
+            reports_long_hold: false,
         }
         .checked()
     }
@@ -166,6 +169,14 @@ impl Config {
 
     pub(crate) const fn with_surplus(self, surplus_ms: u32) -> Self {
         Self { surplus_ms, ..self }
+    }
+
+    pub(crate) const fn reporting_long_hold(self) -> Self {
+        Self { reports_long_hold: true, ..self }
+    }
+
+    pub(crate) const fn reports_long_hold(&self) -> bool {
+        self.reports_long_hold
     }
 
     /// Returns the ttl that is sent to the nodes for an extension by `ttl`.

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use crate::time::{Instant, nanos};
 
-/// Automatic renewal, which is opt-in and always bounded (R14).
+/// Automatic renewal, which is opt-in (R14).
 ///
 /// ```
 /// use core::time::Duration;
@@ -22,7 +22,7 @@ pub struct Renewal {
 impl Renewal {
     /// Renews a granted lease until it has been held for `max_hold`. Then the lease ends, as
     /// [`Loss::MaxHold`](crate::Loss::MaxHold), even if the nodes would keep it for longer. A zero
-    /// `max_hold` counts as a nanosecond.
+    /// `max_hold` counts as a nanosecond, and `Duration::MAX` sets no limit.
     #[must_use]
     pub const fn up_to(max_hold: Duration) -> Self {
         match NonZeroU64::new(nanos(max_hold)) {

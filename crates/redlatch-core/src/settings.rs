@@ -2,14 +2,18 @@
 
 use core::time::Duration;
 
+use crate::config::Config;
 use crate::lease::Ttl;
 use crate::renewal::Renewal;
 use crate::wire::{Compare, Dialect};
 
 /// How long an acquire waits for a lock that another client holds.
 pub const WAIT: Duration = Duration::from_secs(10);
-/// How long a lock is renewed while its work runs.
-pub const MAX_HOLD: Duration = Duration::from_secs(3_600);
+/// After this time, a client logs once that work without a hold limit still has its lock.
+pub const LONG_HOLD: Duration = Duration::from_secs(3_600);
+/// The message that follows the lock's name after [`LONG_HOLD`].
+pub const HELD_LONG: &str =
+    "has been held for an hour, and is renewed for as long as its work runs";
 /// The default timeout for a command that is not a vote on a lock, such as one that inspects a key.
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A client replaces a connection that leads to a replica, because a new connection may reach the
@@ -91,4 +95,11 @@ pub fn renewal(max_hold: Duration) -> Result<Renewal, Refusal> {
         return Err("the longest hold must be at least 1 ms");
     }
     Ok(Renewal::up_to(max_hold))
+}
+
+/// Renews a lock for as long as its work runs, which is the default if the application has set no
+/// hold limit. The lock's session then reports a [long hold](LONG_HOLD).
+#[must_use]
+pub const fn for_work(config: Config) -> Config {
+    config.with_renewal(Renewal::up_to(Duration::MAX)).reporting_long_hold()
 }

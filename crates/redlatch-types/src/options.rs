@@ -31,11 +31,19 @@ pub struct Options {
     node_timeout: Option<Duration>,
     min_validity: Option<Duration>,
     drift: Option<Drift>,
-    max_hold: Option<Duration>,
+    renewal: Option<Renew>,
     recover_after: Option<Duration>,
     has_fence: Option<bool>,
     is_shared: bool,
     purpose: Purpose,
+}
+
+/// How long a lock is renewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Renew {
+    UpTo(Duration),
+    /// For as long as the work runs, because the application has set no limit.
+    ForWork,
 }
 
 /// Whether a lock is used on its own, or as a step of `once` or of a semaphore.
@@ -69,8 +77,6 @@ enum FirstAttempt {
 impl Options {
     /// The default for [`wait`](Self::wait): 10 s.
     pub const WAIT: Duration = settings::WAIT;
-    /// How long `Redlatch::using` renews a lock by default: 1 h.
-    pub const MAX_HOLD: Duration = settings::MAX_HOLD;
 
     /// Creates options with a ttl of 1 ms to 100 years, in whole milliseconds.
     ///
@@ -88,7 +94,7 @@ impl Options {
             node_timeout: None,
             min_validity: None,
             drift: None,
-            max_hold: None,
+            renewal: None,
             recover_after: None,
             has_fence: None,
             is_shared: false,
@@ -143,11 +149,14 @@ impl Options {
     }
 
     /// Renews the lock automatically until it has been held for `max_hold`, counted from when it
-    /// was acquired or adopted. Then the lock is lost. Default: no renewal, except with
-    /// `Redlatch::using`.
+    /// was acquired or adopted. Then the lock is lost.
+    ///
+    /// Without this option, a guard is not renewed. A call that runs your work, such as
+    /// `Redlatch::using`, renews for as long as the work runs, and logs a warning after an hour.
+    /// `Duration::MAX` renews without that warning.
     #[must_use]
     pub const fn renew_up_to(self, max_hold: Duration) -> Self {
-        Self { max_hold: Some(max_hold), ..self }
+        Self { renewal: Some(Renew::UpTo(max_hold)), ..self }
     }
 
     /// Lets `Redlatch::once` run a job again this long after its client has died, instead of after
@@ -241,7 +250,7 @@ impl Options {
             node_timeout: self.node_timeout.or(defaults.node_timeout),
             min_validity: self.min_validity.or(defaults.min_validity),
             drift: self.drift.or(defaults.drift),
-            max_hold: self.max_hold.or(defaults.max_hold),
+            renewal: self.renewal.or(defaults.renewal),
             has_fence: self.has_fence.or(defaults.has_fence),
             ..self
         }
@@ -305,11 +314,10 @@ impl Options {
         Self { node_timeout: self.node_timeout.or(Some(node_timeout)), ..self }
     }
 
-    /// Turns on renewal. `max_hold` applies only if the application has not set its own with
-    /// `renew_up_to`.
+    /// Renews the lock for as long as its work runs, unless the application has set a limit.
     #[doc(hidden)]
-    pub fn renewed_up_to(self, max_hold: Duration) -> Self {
-        Self { max_hold: self.max_hold.or(Some(max_hold)), ..self }
+    pub fn for_work(self) -> Self {
+        Self { renewal: self.renewal.or(Some(Renew::ForWork)), ..self }
     }
 
     /// Returns the `wait` argument for [`once::Contest::new`]. It is zero if the options allow only
@@ -323,7 +331,7 @@ impl Options {
     /// as `keep`, the time for which the nodes remember the run.
     #[doc(hidden)]
     pub fn for_run(self, defaults: &Self, dialect: Dialect) -> Result<Self, Error> {
-        let options = self.waits_by_default(Duration::ZERO).renewed_up_to(Duration::MAX);
+        let options = self.waits_by_default(Duration::ZERO).for_work();
         once::check_settings(options.ttl, options.max_wait(), options.is_shared)
             .map_err(Error::refused)?;
 
@@ -340,10 +348,12 @@ impl Options {
         Self { purpose: Purpose::Claim, ..self.clone().once() }
     }
 
-    /// Returns the options for a candidate in a leader election.
+    /// Returns the options for a candidate in a leader election. A leader is meant to keep its
+    /// lock, so a long hold is not worth a warning.
     #[doc(hidden)]
     pub fn for_term(self) -> Self {
-        self.wait(lead::CAMPAIGN).renewed_up_to(Duration::MAX)
+        let renewal = self.renewal.or(Some(Renew::UpTo(Duration::MAX)));
+        Self { renewal, ..self.wait(lead::CAMPAIGN) }
     }
 
     /// Returns the options for a semaphore call.
@@ -417,9 +427,14 @@ impl Options {
         if let Some(node_timeout) = self.node_timeout {
             config = config.with_node_timeout(node_timeout)?;
         }
-        if let Some(max_hold) = self.max_hold {
-            config = config.with_renewal(settings::renewal(max_hold).map_err(Error::refused)?);
-        }
+
+        config = match self.renewal {
+            Some(Renew::UpTo(max_hold)) => {
+                config.with_renewal(settings::renewal(max_hold).map_err(Error::refused)?)
+            }
+            Some(Renew::ForWork) => settings::for_work(config),
+            None => config,
+        };
 
         config = match self.purpose {
             Purpose::Claim => once::claim(config),

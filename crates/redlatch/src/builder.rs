@@ -444,7 +444,8 @@ impl Builder {
     }
 
     /// Sets a callback that receives each node problem when it is first noticed: a node has
-    /// replicas, may evict keys, forgets them when it restarts, or is listed twice.
+    /// replicas, may evict keys, forgets them when it restarts, or is listed twice. It also
+    /// receives the problems of single locks, such as [`Problem::LongHold`](crate::Problem).
     ///
     /// The callback runs on its own thread. The feature `tracing` logs the same problems.
     /// [`Redlatch::check_health`] checks more, on demand.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlatch_core::recipes::mark::NOT_MARKED;
+use redlatch_core::settings::HELD_LONG;
 use redlatch_core::wire::Diagnosis;
 use redlatch_types::{Resources, Vote};
 
@@ -214,6 +215,13 @@ pub enum Problem {
         named: String,
         /// The address that the client follows.
         followed: String,
+    },
+    /// Work has held a lock for an hour, and may be stuck. The client keeps renewing the lock. It
+    /// reports this once for each lock that has no [limit](crate::Options::renew_up_to).
+    #[non_exhaustive]
+    LongHold {
+        /// The locked resources.
+        resources: Resources,
     },
 }
 
@@ -482,6 +490,11 @@ impl Problem {
                     known.map_or("check the nodes", Diagnosis::advice),
                 )
             }
+            Self::LongHold { resources } => warning(
+                "long_hold",
+                format!("lock {resources} {HELD_LONG}"),
+                "check whether the work is stuck; `renew_up_to` (`--max-hold`) sets a limit",
+            ),
             Self::OneNode => describe(
                 "one_node",
                 Severity::Advice,

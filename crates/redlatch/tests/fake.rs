@@ -485,3 +485,48 @@ async fn work_that_is_26_calls_deep_compiles_below_lead_once_and_using() {
     let (redlatch, _fake) = Redlatch::fake().expect("a client");
     tokio::spawn(async move { serve(&redlatch).await }).await.expect("no panic");
 }
+
+/// R14
+#[tokio::test(start_paused = true)]
+async fn work_keeps_its_lock_for_hours_and_is_reported_once_unless_it_has_a_limit() {
+    let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();
+    let builder = Redlatch::builder().on_diagnostic(move |diagnostic| {
+        if matches!(diagnostic.problem, redlatch::Problem::LongHold { .. }) {
+            sender.send(diagnostic.to_string()).expect("a receiver");
+        }
+    });
+    let (redlatch, _fake) = builder.build_fake_on_tokio().expect("a runtime");
+    let semaphore = redlatch.semaphore("pool", 1).expect("a semaphore");
+
+    // The first renewal of `daily` comes long after the report.
+    let (ttl, day) = (5 * MINUTE, 24 * 60 * MINUTE);
+    let work = |_| sleep(130 * MINUTE);
+    let job = async |_| {
+        sleep(130 * MINUTE).await;
+        Ok::<_, Error>(())
+    };
+    let before_the_hour = async {
+        sleep(59 * MINUTE).await;
+        assert!(reports.is_empty());
+        sleep(2 * MINUTE).await;
+        assert_eq!(reports.len(), 4);
+    };
+    let (lock, daily, permit, job, leader, limited, ()) = tokio::join!(
+        redlatch.using("report", ttl, work),
+        redlatch.using("daily", day, work),
+        semaphore.using(ttl, work),
+        redlatch.once("job", 1, ttl, job),
+        redlatch.lead("leader", ttl, std::future::pending(), work),
+        redlatch.using("limited", Options::new(ttl).renew_up_to(90 * MINUTE), work),
+        before_the_hour,
+    );
+    assert_eq!([lock, daily, permit], [Ok(()), Ok(()), Ok(())]);
+    assert_eq!([job, leader], [Ok(Some(())), Ok(Some(()))]);
+    assert_eq!(limited.expect_err("a limit").loss(), Some(Loss::MaxHold));
+
+    let mut reports: Vec<_> = std::iter::from_fn(|| reports.try_recv().ok()).collect();
+    reports.sort();
+    let names = reports.iter().map(|it| it.split_once(" has been held for an hour").map(|it| it.0));
+    let expected = ["lock daily", "lock job@1", "lock pool#1", "lock report"];
+    assert!(names.eq(expected.map(Some)), "{reports:?}");
+}

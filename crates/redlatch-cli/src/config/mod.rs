@@ -184,6 +184,7 @@ impl Settings {
                 Problem::UnusedAddressParts { .. }
                     | Problem::OtherNodes { .. }
                     | Problem::OtherPermits { .. }
+                    | Problem::LongHold { .. }
             ) {
                 log.warn(diagnostic);
             }

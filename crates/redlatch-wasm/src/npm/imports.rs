@@ -43,6 +43,9 @@ extern "C" {
     /// list, and `common` is a bit mask of our nodes on which it holds the lock.
     #[wasm_bindgen(method, js_name = otherList)]
     pub fn other_list(this: &Loop, nodes: usize, common: u32);
+    /// Reports that work has held this lock for an hour.
+    #[wasm_bindgen(method, js_name = longHold)]
+    pub fn long_hold(this: &Loop);
     #[wasm_bindgen(method, js_name = wakeAfter)]
     pub fn wake_after(this: &Loop, ms: f64);
     #[wasm_bindgen(method, js_name = afterInput)]

@@ -36,8 +36,11 @@ pub enum Setting {
     MinDelay,
     /// The longest delay before the next attempt.
     MaxDelay,
-    /// The maximum hold time of an automatically renewed lock. If unset, the lock is not renewed.
+    /// The maximum hold time of an automatically renewed lock. If unset, the lock is renewed only
+    /// for `IsForWork`.
     MaxHold,
+    /// 1 if the lock is renewed for as long as its work runs, unless `MaxHold` is set.
+    IsForWork,
     /// Set only if a node is reached over HTTP, or over a Worker's socket. Despite the name, the
     /// value is a count: how many requests the call needs for purposes other than this lock.
     IsHttp,
@@ -85,6 +88,8 @@ impl Settings<'_> {
         }
         if let Some(max_hold) = self.duration(Setting::MaxHold) {
             config = config.with_renewal(Renewal::up_to(max_hold));
+        } else if self.value(Setting::IsForWork).is_some() {
+            config = settings::for_work(config);
         }
         if self.value(Setting::IsShared).is_some() {
             config = config.shared();

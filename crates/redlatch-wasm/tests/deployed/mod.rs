@@ -66,6 +66,28 @@ fn client_of(world: &World, builder: Builder, is_worker: bool) -> Redlatch {
 }
 
 #[test]
+fn work_keeps_its_lock_for_hours_and_is_reported_once_unless_it_has_a_limit() {
+    let world = World::of(1);
+    let redlatch = client_of(&world, world.builder(), false);
+    let semaphore = redlatch.semaphore("pool", 1).unwrap();
+    let ttl = 300 * SECOND;
+    let work = |_| world.sleep(7_300 * SECOND);
+    let limit = Options::new(ttl).renew_up_to(4_000 * SECOND);
+
+    let unlimited = join(redlatch.using("report", ttl, work), semaphore.using(ttl, work));
+    let leader = redlatch.lead("leader", ttl, std::future::pending(), work);
+    let limited = redlatch.using("limited", limit, work);
+    let (unlimited, (leader, limited)) = world.run(join(unlimited, join(leader, limited)));
+    assert_eq!((unlimited, leader), ((Ok(()), Ok(())), Ok(Some(()))));
+    assert_eq!(limited.unwrap_err().loss(), Some(redlatch_wasm::Loss::MaxHold));
+
+    let mut warnings = WARNINGS.take();
+    warnings.sort();
+    let names = warnings.iter().map(|it| it.split(" has been held for an hour").next());
+    assert!(names.eq([Some("lock pool#1"), Some("lock report")]), "{warnings:?}");
+}
+
+#[test]
 fn only_the_clock_of_a_worker_goes_back() {
     for (is_worker, while_behind, afterwards) in [(true, 64, 59), (false, 59, 54)] {
         let world = World::of(3);

@@ -158,8 +158,7 @@ impl Semaphore {
     where
         W: AsyncFnOnce(LeaseView) -> T,
     {
-        let guard =
-            self.acquire(self.redlatch.options(options).renewed_up_to(Options::MAX_HOLD)).await?;
+        let guard = self.acquire(self.redlatch.options(options).for_work()).await?;
         let ended = guard.poll_while_held(work).await;
         guard.conclude_and_release(ended).await
     }

@@ -40,7 +40,7 @@ impl<const WAY: u8> Client for Ours<WAY> {
         };
         let patient = |ttl| Options::new(ttl).wait(Duration::from_secs(300));
         let options = match WAY {
-            RENEWED => patient(TTL_HELD).renew_up_to(Options::MAX_HOLD),
+            RENEWED => patient(TTL_HELD).renew_up_to(Duration::MAX),
             UNFENCED => patient(TTL).without_fence(),
             _ => patient(TTL),
         };

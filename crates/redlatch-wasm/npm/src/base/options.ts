@@ -78,7 +78,13 @@ export interface LockOptions {
      * The fraction of the ttl that is reserved for clock drift. Default: 0.01.
      */
     readonly drift?: number;
-    /** Renews the lock automatically until it has been held for this long; then it is lost. */
+    /**
+     * Renews the lock automatically until it has been held for this long; then it is lost.
+     *
+     * Without this option, `acquire` does not renew. A call that runs your work, such as `using`,
+     * renews for as long as the work runs, and emits a warning after an hour. `Infinity` renews
+     * without that warning.
+     */
     readonly renewUpTo?: number;
     /** Whether the lock has a fence. Default: true, if the nodes support fences. */
     readonly fence?: boolean;

@@ -70,8 +70,8 @@ export class Client {
     }
 
     /**
-     * Acquires the lock, runs `work`, and releases the lock. Renews the lock while `work` runs, for
-     * up to an hour (`renewUpTo`).
+     * Acquires the lock, runs `work`, and releases the lock. Renews the lock for as long as `work`
+     * runs, unless `renewUpTo` sets a limit.
      *
      * If the lock is lost, the signal that `work` gets aborts before another client can have the
      * lock. When `work` has ended, this rejects with the `LostError`, unless `work` threw another

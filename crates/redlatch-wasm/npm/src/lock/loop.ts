@@ -2,8 +2,9 @@
 // and this class passes each decision to the part that carries it out: the `Acquisition` until the
 // lock is granted, and the `Hold` from then on.
 import { keepProcess } from "../base/clock.js";
-import { type Answer, EventKind, Input, Op, type SlotUse } from "../base/constants.js";
-import type { NodeError, Vote } from "../base/error.js";
+import { type Answer, EventKind, HELD_LONG, Input, Op, type SlotUse } from "../base/constants.js";
+import { type NodeError, type Vote, quoted } from "../base/error.js";
+import { warn } from "../base/events.js";
 import { throwIfProblem } from "../base/problem.js";
 import { decode, encodeAll } from "../base/text.js";
 import type { Output } from "../base/wasm.js";
@@ -71,6 +72,10 @@ export class LockLoop implements Output {
     /** Warns of a holder that has a different node list. */
     otherList(count: number, common: number): void {
         warnOfOtherList(this.hold.context, count, common);
+    }
+
+    longHold(): void {
+        warn(`the lock on ${quoted(this.hold.label)} ${HELD_LONG}; \`renewUpTo\` sets a limit`);
     }
 
     lateReply(nodeTimeout: number): void {

@@ -107,7 +107,7 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
         lock = await redlatch.acquireLock(name, ttl, options, {
             ...extras,
             singleAttempt: "repeatAfterSplitVote",
-            kind: isClaim ? "claim" : undefined,
+            kind: isClaim ? "claim" : "renewed",
             // Limit the wait for a slot. The nodes remember a run only for `keep`, so an attempt
             // that began later would repeat the job. Set the deadline halfway between `wait` and
             // `keep`. The time that remains until `keep` is a margin, because this replica may
@@ -212,7 +212,7 @@ async function extendClaim(
         isContinued: true,
         after: claim.sender.latest,
     };
-    const extras: Extras = { kind: ttl === keep ? "winner" : undefined };
+    const extras: Extras = { kind: ttl === keep ? "winner" : "renewed" };
     const hold = redlatch.adoptHold(context, resources, ttl, options, lease, extras);
     claim.detach();
 

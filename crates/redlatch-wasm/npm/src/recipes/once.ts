@@ -61,15 +61,12 @@ export async function runOnce<T>(
     }
 
     const context = await redlatch.ready();
-    const {
-        wait = 0,
-        renewUpTo = FOREVER,
-        recoverAfter = context.options.recoverAfter,
-        ...others
-    } = given;
+    const { wait = 0, recoverAfter = context.options.recoverAfter, ...others } = given;
 
     const name = nameOf(job, run);
-    const options = redlatch.withDefaults({ ...others, wait, renewUpTo }, [name]);
+    const options = { ...redlatch.withDefaults({ ...others, wait }, [name]) };
+    // The client's default `renewUpTo` does not apply to a job.
+    if (given.renewUpTo === undefined) delete options.renewUpTo;
     const { signal } = options;
     refuseShared(options);
     if (wait >= keep) throw new InvalidRequestError(WAIT_TOO_LONG);

@@ -86,7 +86,11 @@ export class Semaphore {
      * Acquires a permit. If all are taken, or too few nodes reply, waits as {@link Client.acquire}
      * does.
      */
-    async acquire(ttl: number, given: LockOptions = {}): Promise<Lock> {
+    acquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
+        return this.#acquire(ttl, options, undefined);
+    }
+
+    async #acquire(ttl: number, given: LockOptions, kind: Extras["kind"]): Promise<Lock> {
         // The last permit has the longest name.
         namesOf(this.#locks.slice(-1));
         const { maxAttempts, ...options } = this.#redlatch.withDefaults(given, this.#locks);
@@ -114,7 +118,7 @@ export class Semaphore {
         // A call that timed out in the line still looks for a free permit once.
         const found = withCore(context, async (core) => {
             const call = { ...options, wait };
-            const search = new Search(this.#redlatch, context, core, this.#locks, ttl, call);
+            const search = new Search(this.#redlatch, context, core, this.#locks, ttl, call, kind);
             const waited = clock.performance() - arrival;
 
             try {
@@ -146,9 +150,9 @@ export class Semaphore {
         ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
     ): Promise<T> {
         const [given, work] = workOf<T>("using", rest);
-        const { renewUpTo = constants.MAX_HOLD, ...options } = this.#redlatch.withDefaults(given);
+        const options = this.#redlatch.withDefaults(given);
 
-        const permit = await this.acquire(ttl, { ...options, renewUpTo });
+        const permit = await this.#acquire(ttl, options, "renewed");
         return workAndRelease(permit, options, work);
     }
 
@@ -232,6 +236,7 @@ class Search {
         readonly locks: readonly string[],
         readonly ttl: number,
         readonly options: LockOptions & { wait: number },
+        readonly kind: Extras["kind"],
     ) {}
 
     /**
@@ -366,7 +371,8 @@ class Search {
         const name = this.locks[permit - 1] as string;
         const wait = Math.max(this.options.wait - this.#elapsed(), 1);
         const options = { ...this.options, wait, signal };
-        const lock = await this.redlatch.acquireLock(name, this.ttl, options, extras);
+        const { redlatch, ttl, kind } = this;
+        const lock = await redlatch.acquireLock(name, ttl, options, { ...extras, kind });
         if (this.#callEnd.signal.aborted) return lock.release();
 
         this.#permit = lock;

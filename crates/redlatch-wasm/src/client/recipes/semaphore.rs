@@ -170,8 +170,7 @@ impl Semaphore {
         options: impl Into<Options>,
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
-        let guard =
-            self.acquire(self.redlatch.options(options).renewed_up_to(Options::MAX_HOLD)).await?;
+        let guard = self.acquire(self.redlatch.options(options).for_work()).await?;
         guard.run_and_release(work).await
     }
 
