@@ -77,8 +77,9 @@ export const clients = {
             return { outcome: done ? "done" : shared ? "shared" : state };
         }
         // It shares its exit codes with other failures.
-        if (/^redlatch: job .* was not run/.test(message) && [65, 75].includes(code)) return { outcome: "blocked", message };
-        const outcomes = { revoke: { 0: "revoked", 1: "free" }, onceOrSkip: { 10: "skipped", 11: "skipped" }, lead: { SIGTERM: "stopped" } }[call.op];
+        if (/^redlatch: job .* was not run/m.test(message) && [65, 75].includes(code)) return { outcome: "blocked", message };
+        if (code === 0 && /job .* was skipped/.test(message)) return { outcome: "skipped", message };
+        const outcomes = { revoke: { 0: "revoked", 1: "free" }, onceOrSkip: { 10: "skipped" }, lead: { SIGTERM: "stopped" } }[call.op];
         return { outcome: outcomes?.[code] ?? exitCodes[code] ?? `exit code ${code}`, message };
     },
 };
@@ -96,12 +97,12 @@ function commandLine({ op, name, ttl, wait, nodeTimeout, renewUpTo, restartGuard
     const work = [...set("shared"), "--", "sh", "-c", 'echo "working $REDLATCH_FENCE"; read ending; [ "$ending" = ran ] || exit 3'];
     const run = ["run", ...common, ...times({ wait, "max-hold": renewUpTo }), ...(flags.fence === false ? ["--no-fence"] : [])];
     const lock = [...run, ...times({ ttl }), ...work];
-    const once = [...run, ...times({ once: ttl, "recover-after": flags.recoverAfter }), "--exit-if-done=10", "--exit-if-running=11", ...work];
+    const once = [...run, ...times({ once: ttl, "recover-after": flags.recoverAfter }), "--exit-if-done=10"];
     return {
         lock,
         nested: ["run", ...common, "--keep-nodes", ...(outerShared ? ["--shared"] : []), "--", join(target, "debug/redlatch"), ...lock],
-        once,
-        onceOrSkip: once,
+        once: [...once, "--exit-if-running=11", ...work],
+        onceOrSkip: [...once, "--verbose", ...work],
         isDone: ["status", "--json", ...common],
         acquire: ["acquire", ...common, ...times({ ttl }), ...set("shared")],
         adopt: ["extend", ...common.slice(1)],

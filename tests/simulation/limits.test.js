@@ -8,7 +8,7 @@ import { simulated } from "./simulated.js";
 import { all, at, createInvocation, imitate, sleep, world } from "./world.js";
 
 const require = createRequire(`${FRESH}/`);
-const { Redlatch, Semaphore, handOver, ioredis, isDone, lead, nodeRedis, runOnce, upstash } = require("redlatch");
+const { Redlatch, Semaphore, handOver, ioredis, isDone, lead, nodeRedis, once, runOnce, upstash } = require("redlatch");
 const Redlock = require("redlatch/redlock").default;
 const [TTL, HOUR] = [60_000, 3_600_000];
 
@@ -259,6 +259,59 @@ simulated("a waiter that takes over a crashed job stays below the 50 requests of
         const { state } = await runOnce(worker(nodes), "job", ttl, HOUR, { wait: 10_000, recoverAfter: 30_000 }, () => {});
         assert.ok(state === "ran" && world.invocation.requests <= 44, `${ttl}: ${state} after ${world.invocation.requests}`);
     }
+});
+
+simulated("a client's default limit on renewals does not apply to a job", async () => {
+    imitate("node");
+    const client = new Redlatch(nodesOf().map((node) => ioredis(node.connect())), { renewUpTo: 10_000 });
+    assert.equal(await once(client, "job", 1, TTL, () => sleep(2 * TTL).then(() => "ran")), "ran");
+});
+
+for (const count of [1, 3, 5]) {
+    simulated(`ten minutes of work on ${count} nodes cost a Worker 12 further requests at most, and fit into its 50`, async () => {
+        const nodes = nodesOf({ nodes: count, trip: 100 });
+        async function cost(run, ms) {
+            assert.equal(await once(worker(nodes), "job", run, HOUR, () => sleep(ms).then(() => "ran")), "ran");
+            return world.invocation.requests;
+        }
+
+        const [brief, long] = [await cost(1, 1000), await cost(2, 600_000)];
+        assert.ok(long <= brief + 12 && long <= 50, `${brief} and ${long} requests`);
+        assert.ok(await isDone(worker(nodes), "job", 2));
+    });
+
+    simulated(`a Worker skips the job of a living Worker on ${count} nodes`, async () => {
+        const nodes = nodesOf({ nodes: count, trip: 100 });
+        const invoke = (delay, work) => new Promise((resolve) => at(delay, () => resolve(once(worker(nodes), "job", 1, HOUR, work))));
+        const calls = [invoke(0, () => sleep(TTL).then(() => "ran")), invoke(1000, assert.fail), invoke(11_000, assert.fail)];
+        assert.deepEqual(await Promise.all(calls), ["ran", null, null]);
+    });
+
+    for (const wait of [undefined, 10_000, 30_000]) {
+        simulated(`with the wait ${wait}, a dead winner on ${count} nodes is an error after 12 further requests at most`, async () => {
+            const nodes = nodesOf({ nodes: count, trip: 100 });
+            for (const node of nodes) node.execute(["SET", "job@1", `${"a".repeat(32)}00000001`, "NX", "PX", `${HOUR}`]);
+            assert.equal((await runOnce(worker(nodes), "job", 1, HOUR, { wait }, assert.fail)).state, "running");
+            const [unwatched, began] = [world.invocation.requests, world.now];
+
+            const error = await once(worker(nodes), "job", 1, HOUR, { wait }, assert.fail).catch((error) => error);
+            assert.match(`${error}`, /^BlockedError.*may still be working.*`revoke`.*may run again in \d+ min/);
+            assert.ok(Math.abs(HOUR - world.now - error.retryAfter) < 1000, `${error.retryAfter} ms`);
+            assert.ok(world.now - began < Math.max(wait ?? 0, 15_000) + 1000, `${world.now - began} ms`);
+            assert.ok(world.invocation.requests <= Math.min(unwatched + 12, 50), `${unwatched} and ${world.invocation.requests} requests`);
+        });
+    }
+}
+
+simulated("a job whose key is lost is stopped within 10 s", async () => {
+    const nodes = nodesOf();
+    const job = once(service(nodes), "job", 1, HOUR, async (signal) => {
+        await sleep(TTL);
+        for (const node of nodes) node.execute(["DEL", "job@1"]);
+        await new Promise((resolve) => signal.addEventListener("abort", resolve));
+    });
+    await assert.rejects(job, { name: "LostError" });
+    assert.ok(world.now < TTL + 10_000, `${world.now}`);
 });
 
 simulated("a job whose work gives up its lock is marked, or says that it is not", async () => {

@@ -68,8 +68,8 @@ impl Namespace {
         if failure.exit == Exit::Contended { self.check(redlatch, resources).await } else { Ok(()) }
     }
 
-    /// Fails if an outer redlatch holds one of `resources`. Call this only after the nodes have
-    /// reported the lock as contended.
+    /// Fails if an outer redlatch holds one of `resources`. The failure is certain only after the
+    /// nodes have reported the lock as contended.
     pub(crate) async fn check(
         &self,
         redlatch: &Redlatch,

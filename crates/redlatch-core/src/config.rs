@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use crate::lease::{Drift, Ttl};
 use crate::quorum::Quorum;
-use crate::renewal::Renewal;
+use crate::renewal::{Heartbeats, Renewal};
 use crate::retry::Retry;
 use crate::time::nanos;
 
@@ -34,6 +34,8 @@ pub struct Config {
     /// the lease's validity. It is 0 except for the lock of a job that runs once: see
     /// `recipes::once::winner` for the reason.
     surplus_ms: u32,
+    /// Set only for the winner of a job that runs once.
+    heartbeats: Option<Heartbeats>,
     is_shared: bool,
     /// Set by `settings::for_work`.
     reports_long_hold: bool,
@@ -59,6 +61,7 @@ impl Config {
             node_timeout_nanos: (nanos(ttl.as_duration()) / 10).clamp(LEAST, MOST),
             min_validity_nanos: 0,
             surplus_ms: 0,
+            heartbeats: None,
             is_shared: false,
             reports_long_hold: false,
         }
@@ -169,6 +172,14 @@ impl Config {
 
     pub(crate) const fn with_surplus(self, surplus_ms: u32) -> Self {
         Self { surplus_ms, ..self }
+    }
+
+    pub(crate) const fn with_heartbeats(self, heartbeats: Heartbeats) -> Self {
+        Self { heartbeats: Some(heartbeats), ..self }
+    }
+
+    pub(crate) const fn heartbeats(&self) -> Option<Heartbeats> {
+        self.heartbeats
     }
 
     pub(crate) const fn reporting_long_hold(self) -> Self {

@@ -207,7 +207,7 @@
 //! | R11 | A loss is reported no later than `valid_until`, by a deadline that no network can delay, and is final. Validity is computed, never stored. |
 //! | R12 | A release drops the lease before its first command is handed out, whatever the nodes reply. The release is retried on nodes without a usable reply, a bounded number of times, until the token has expired. |
 //! | R13 | Retries are bounded by attempts, by a wait, or both; the delay has jitter and is no shorter than useful; there is no sleep after the last try; the last cause is the one reported. |
-//! | R14 | Renewal is opt-in, starts early enough for several tries, and ends at the maximum hold time, if the lock has one. |
+//! | R14 | Renewal is opt-in, starts early enough for several tries, and ends at the maximum hold time, if the lock has one. The winner of a job also renews at least every 10 s, as a sign of life; over REST in a Worker, until that has cost 12 commands. |
 //! | R15 | Fences are unique, and increase from any grant to any acquire that begins after it, while nodes keep the last number: until their clock is past it by the retention, five minutes by default. If nodes lose their data, or a clock is set back by more than that, only the nodes' clocks order fences, and grants have to be 0.5 s and the difference between these clocks apart. A lease that requested a fence is not granted without it, and only nodes registered for exactly that fence count. |
 //! | R16 | A node that may have lost keys does not vote until every key that it may have lost has expired. |
 //! | R17 | `now` never goes backwards inside the machine. |

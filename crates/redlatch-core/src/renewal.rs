@@ -42,11 +42,50 @@ impl Renewal {
     }
 }
 
+/// The extra renewals with which the winner of a job shows other replicas that it is alive. The
+/// usual renewals would not do, because they can be hours apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Heartbeats {
+    /// Every 5 s. A replica watches for 15 s, so it sees a winner that is cut off for half of that.
+    Steady,
+    /// Every 10 s, until they have cost 12 commands. In a Worker that uses REST, each command is
+    /// one of the 50 requests of its invocation, and the winner needs some to mark the job as done.
+    Metered,
+}
+
+impl Heartbeats {
+    /// Returns `true` if heartbeats may send this many commands in all.
+    pub(crate) const fn allow(self, commands: usize) -> bool {
+        matches!(self, Self::Steady) || commands <= 12
+    }
+
+    /// Returns when the next heartbeat is due. `renewed_at` is when the latest extension that a
+    /// majority has accepted was sent.
+    ///
+    /// An overdue heartbeat is retried after a fifth of the interval. The delay then grows to the
+    /// whole interval, because each failure logs a warning, and an outage may last for hours.
+    pub(crate) fn next_at(self, now: Instant, renewed_at: Instant) -> Instant {
+        let interval = nanos(Duration::from_secs(match self {
+            Self::Steady => 5,
+            Self::Metered => 10,
+        }));
+
+        let silence = now.nanos_since(renewed_at);
+        let delay = interval.checked_sub(silence).unwrap_or(silence / 8);
+        now.plus_nanos(delay.clamp(interval / 5, interval))
+    }
+}
+
 /// Returns when to renew a lease that is valid for `validity_nanos`: after a third of that time.
 /// Two thirds remain for retries.
 pub(crate) fn renew_at(now: Instant, valid_until: Instant, validity_nanos: u64) -> Instant {
+    due_at(valid_until, validity_nanos).max(now.plus_nanos(min_step(validity_nanos)))
+}
+
+/// Returns when a third of a lease's validity has passed.
+pub(crate) const fn due_at(valid_until: Instant, validity_nanos: u64) -> Instant {
     // A validity is at most 100 years, so doubling it does not overflow.
-    valid_until.minus_nanos(validity_nanos * 2 / 3).max(now.plus_nanos(min_step(validity_nanos)))
+    valid_until.minus_nanos(validity_nanos * 2 / 3)
 }
 
 /// Returns when to retry a failed extension: after a quarter of the remaining validity, so that

@@ -170,6 +170,11 @@ impl Behavior {
                 let holder = Value::Bytes(STRANGER.to_hex().to_vec());
                 return Ok(Value::Array(vec![holder, Value::Int(left), Value::Int(0)]));
             }
+            // The stranger is alive, so it keeps renewing the lock of its job.
+            (_, Command::Inspect { names, .. }) if holds(node, now, &STRANGER, names) => {
+                let key = Key { token: STRANGER, expires_at: now + Ttl::LIMIT.millis() };
+                names.iter().for_each(|name| node.set_key(name, Some(key)));
+            }
             _ => {}
         }
         Ok(node.run(now, command, notify))

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redlatch_core::inspection::{Content, FOREIGN_TEXT, QUARANTINE_TEXT, RECORD_TEXT};
 use redlatch_core::load::OVERLOADED;
+use redlatch_core::recipes::once::RUNS_AGAIN_IN;
 use redlatch_core::recipes::{Failure, is_suspension};
 use redlatch_core::wire::{KeysError, WireError};
 use redlatch_core::{Cause, ConfigError, Loss, Obstacle, ProposalError, QuorumError, TtlError};
@@ -115,14 +116,17 @@ pub enum Error {
         /// The content of the key.
         found: Found,
     },
-    /// The job of a `once` call was not started, although no majority of nodes shows that another
-    /// client is running it or has run it.
+    /// The job of a `once` call was not started, and is not known to be done or to have a living
+    /// winner.
     #[non_exhaustive]
     Blocked {
         /// The name of the lock for this run of the job.
         resources: Resources,
         /// The reason why the job was not started.
         obstacle: Obstacle,
+        /// For [`Obstacle::NoSignOfLife`], the time until the winner's lock expires, unless it is
+        /// renewed. The job may then run again.
+        retry_after: Option<Duration>,
         /// The replies to the last attempt.
         votes: Votes,
     },
@@ -272,9 +276,14 @@ impl Error {
     /// Converts the error of a job's last attempt into [`Error::Blocked`], keeping its votes.
     #[doc(hidden)]
     #[must_use]
-    pub fn blocked(self, resources: Resources, obstacle: Obstacle) -> Self {
+    pub fn blocked(
+        self,
+        resources: Resources,
+        obstacle: Obstacle,
+        retry_after: Option<Duration>,
+    ) -> Self {
         let votes = self.votes().cloned().unwrap_or(Votes::new(Vec::new()));
-        Self::Blocked { resources, obstacle, votes }
+        Self::Blocked { resources, obstacle, retry_after, votes }
     }
 
     /// Converts `AtRisk` to `NoQuorum`, and returns other errors unchanged. A `once` call uses this
@@ -424,7 +433,11 @@ impl fmt::Display for Error {
             Self::NotALock { resources, found } => {
                 write!(f, "{resources} is no lock of Redlatch, and was not revoked: it has {found}")
             }
-            Self::Blocked { resources, obstacle, .. } => {
+            Self::Blocked { resources, obstacle, retry_after: Some(after), .. } => {
+                let (reason, after) = (obstacle.reason(), Human::rounded_up(*after));
+                write!(f, "job {resources} was not run: {reason}{RUNS_AGAIN_IN}{after}")
+            }
+            Self::Blocked { resources, obstacle, retry_after: None, .. } => {
                 write!(f, "job {resources} was not run: {}{reasons}", obstacle.reason())
             }
             Self::Unconfirmed { resources, expires_in, .. } => {

@@ -52,10 +52,12 @@ enum Purpose {
     Lock,
     /// A short lock with which `once` tries to claim a run of a job.
     Claim,
-    /// The lock of the client that has won a run of a job. Used only if the lock's ttl equals
-    /// `keep`, the time for which the nodes remember the run. If `recover_after` shortens the ttl,
-    /// the purpose is `Lock` instead.
-    Winner,
+    /// The lock of the client that has won a run of a job. The fields are the arguments of
+    /// [`once::winner`].
+    Winner {
+        keep: Duration,
+        is_metered: bool,
+    },
     /// A semaphore call searches for a permit with several acquires, and this is one of them.
     /// `waited` is how long the call has waited so far.
     Search {
@@ -328,9 +330,15 @@ impl Options {
     }
 
     /// Returns the options with which the winner of a job's run holds its lock. `self.ttl` is taken
-    /// as `keep`, the time for which the nodes remember the run.
+    /// as `keep`, the time for which the nodes remember the run. `is_metered` means that the
+    /// platform limits the number of requests.
     #[doc(hidden)]
-    pub fn for_run(self, defaults: &Self, dialect: Dialect) -> Result<Self, Error> {
+    pub fn for_run(
+        self,
+        defaults: &Self,
+        dialect: Dialect,
+        is_metered: bool,
+    ) -> Result<Self, Error> {
         let options = self.waits_by_default(Duration::ZERO).for_work();
         once::check_settings(options.ttl, options.max_wait(), options.is_shared)
             .map_err(Error::refused)?;
@@ -338,7 +346,7 @@ impl Options {
         let recover_after = options.recover_after.or(defaults.recover_after);
         let ttl = once::lock_ttl(options.ttl, recover_after, settings::restart_guard(dialect))
             .map_err(Error::refused)?;
-        let purpose = if ttl == options.ttl { Purpose::Winner } else { Purpose::Lock };
+        let purpose = Purpose::Winner { keep: options.ttl, is_metered };
         Ok(Self { ttl, purpose, recover_after: None, ..options.or(defaults) })
     }
 
@@ -438,7 +446,7 @@ impl Options {
 
         config = match self.purpose {
             Purpose::Claim => once::claim(config),
-            Purpose::Winner => once::winner(config),
+            Purpose::Winner { keep, is_metered } => once::winner(config, keep, is_metered),
             Purpose::Lock | Purpose::Search { .. } => config,
         };
         Ok(if self.is_shared { config.shared() } else { config })

@@ -14,7 +14,7 @@ pub enum Outcome<T> {
     Ran(T),
     /// Another client has finished the job.
     DoneElsewhere,
-    /// Another client is running the job, and may still fail.
+    /// Another client has started the job. It may still fail, or may have died.
     RunningElsewhere,
 }
 

@@ -556,8 +556,8 @@ fn waiting_for_a_job_or_a_permit_costs_at_most_40_requests() {
     };
     let exports = waiter.semaphore("exports", 100).unwrap();
     cost(&|| assert!(world.run(exports.acquire(&options)).unwrap_err().is_contended()));
-    let job = || waiter.once("job", 1, &options, async |_| Ok::<_, Error>(()));
-    cost(&|| assert_eq!(world.run(job()), Ok(None)));
+    let job = || waiter.run_once("job", 1, &options, async |_| Ok::<_, Error>(()));
+    cost(&|| assert_eq!(world.run(job()), Ok(redlatch_wasm::Outcome::RunningElsewhere)));
 }
 
 #[test]

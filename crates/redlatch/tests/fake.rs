@@ -1,5 +1,6 @@
 //! The fake client for unit tests: the default behavior of its nodes, and the test's overrides.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -529,4 +530,42 @@ async fn work_keeps_its_lock_for_hours_and_is_reported_once_unless_it_has_a_limi
     let names = reports.iter().map(|it| it.split_once(" has been held for an hour").map(|it| it.0));
     let expected = ["lock daily", "lock job@1", "lock pool#1", "lock report"];
     assert!(names.eq(expected.map(Some)), "{reports:?}");
+}
+
+/// A lock that is not renewed looks like the lock of a winner that has died.
+#[tokio::test(start_paused = true)]
+async fn a_job_without_a_sign_of_life_fails_unless_the_call_has_opted_out() {
+    let (redlatch, _fake) = Redlatch::builder().build_fake_on_tokio().expect("a runtime");
+    let _dead = acquire(&redlatch, "job@1").await;
+    let (keep, work) = (Options::new(FOREVER), async |_| Ok::<_, Error>(()));
+    let began = tokio::time::Instant::now();
+
+    assert_eq!(redlatch.run_once("job", 1, &keep, work).await, Ok(Outcome::RunningElsewhere));
+    for options in [keep.clone().wait(Duration::ZERO), keep.clone().max_attempts(NonZeroU32::MIN)] {
+        assert_eq!(redlatch.once("job", 1, options, work).await, Ok(None));
+    }
+    assert_eq!(began.elapsed().as_secs(), 0);
+
+    let error = redlatch.once("job", 1, &keep, work).await.expect_err("a dead winner");
+    assert_eq!(began.elapsed().as_secs(), 15);
+    let Error::Blocked { retry_after: Some(after), .. } = error else { panic!("{error}") };
+    assert!((584..=585).contains(&after.as_secs()), "{after:?}");
+    for words in ["may still be working", "only if you know", "may run again in 10 min"] {
+        assert!(error.to_string().contains(words), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_is_skipped_after_its_winner_has_shown_life() {
+    let (redlatch, _fake) = Redlatch::builder().build_fake_on_tokio().expect("a runtime");
+    let work = async |_| {
+        sleep(2 * MINUTE).await;
+        Ok::<_, Error>(())
+    };
+    let late = async {
+        sleep(MINUTE).await;
+        tokio::time::timeout(MINUTE / 6, redlatch.once("job", 1, FOREVER, work)).await
+    };
+    let (first, late) = tokio::join!(redlatch.once("job", 1, FOREVER, work), late);
+    assert_eq!((first, late), (Ok(Some(())), Ok(Ok(None))));
 }

@@ -40,7 +40,7 @@ async fn runs(forgets_runs: bool) -> Vec<(usize, usize)> {
                     count.fetch_add(1, Ordering::Relaxed);
                     drop(lock.release().await);
                 } else {
-                    let work = redlatch.once("job", run, endless(), async |_| {
+                    let work = redlatch.run_once("job", run, endless(), async |_| {
                         count.fetch_add(1, Ordering::Relaxed);
                         Ok::<_, Error>(())
                     });

@@ -59,7 +59,7 @@ fn the_same_name_under_another_prefix_or_on_other_nodes_is_another_lock() {
 
     for outer in ["job", "--no-fence job"] {
         for place in ["--key-prefix b:".to_owned(), format!("-n {}", other[0].url())] {
-            let inner = format!("{place} --once 10m job");
+            let inner = format!("{place} --once 10m --wait 0 job");
             let skipped = nested(&cluster, &[outer, &inner]).with_code(0);
             assert_eq!([skipped.stdout, skipped.stderr], ["", ""]);
         }

@@ -8,7 +8,7 @@ use crate::config::Config;
 use crate::event::{Event, Loss};
 use crate::lease::{Fence, Lease, Promises, Token, Ttl};
 use crate::quorum::{NodeSet, Tally, Verdict, Vote};
-use crate::renewal;
+use crate::renewal::{self, Heartbeats};
 use crate::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -25,6 +25,8 @@ pub(crate) struct Hold {
     /// When the last key will have expired.
     expires_at: Instant,
     extension: Extension,
+    /// How many commands the heartbeats have sent. Saturates.
+    heartbeat_commands: u8,
     long: Option<LongExtension>,
     repairs: Repairs,
 }
@@ -44,6 +46,8 @@ enum Extension {
     Idle,
     /// The next extension starts at this instant.
     Due(Instant),
+    /// As `Due`, but only the heartbeats need this extension so soon.
+    Heartbeat(Instant),
     Running(Round),
 }
 
@@ -103,6 +107,7 @@ impl Hold {
             hold_until,
             expires_at,
             extension: Extension::Idle,
+            heartbeat_commands: 0,
             long: None,
             repairs: Repairs::default(),
         };
@@ -159,7 +164,7 @@ impl Hold {
     pub(crate) const fn has_commands(&self) -> bool {
         match &self.extension {
             Extension::Running(round) => !round.unsent.is_empty(),
-            Extension::Idle | Extension::Due(_) => {
+            Extension::Idle | Extension::Due(_) | Extension::Heartbeat(_) => {
                 !self.repairs.due().intersection(self.rejected).is_empty()
             }
         }
@@ -191,7 +196,7 @@ impl Hold {
     pub(crate) fn timeout(&self, config: &Config) -> Instant {
         let extension = match &self.extension {
             Extension::Idle => Instant::MAX,
-            Extension::Due(at) => *at,
+            Extension::Due(at) | Extension::Heartbeat(at) => *at,
             Extension::Running(round) => round.deadline,
         };
         extension.min(self.valid_until(config))
@@ -202,6 +207,12 @@ impl Hold {
     pub(crate) fn extend(&mut self, config: &Config, now: Instant, number: u32, is_due: bool) {
         if matches!(self.extension, Extension::Running(_)) {
             return;
+        }
+
+        let is_heartbeat = is_due && matches!(self.extension, Extension::Heartbeat(_));
+        if is_heartbeat {
+            let commands = self.sent_to.len() as u8;
+            self.heartbeat_commands = self.heartbeat_commands.saturating_add(commands);
         }
 
         let deadline = now.plus_nanos(config.node_timeout_nanos()).min(self.valid_until(config));
@@ -222,7 +233,9 @@ impl Hold {
             // the lock over after `extend_for`, and the new owner would not know which nodes a
             // repair has put on probation.
             let is_renewal = is_due && self.wanted_ttl(config) == config.ttl();
-            self.repairs.on_extension(now, number, is_renewal);
+            // Repairs would exceed the budget of metered heartbeats.
+            let is_metered = is_heartbeat && config.heartbeats() == Some(Heartbeats::Metered);
+            self.repairs.on_extension(now, number, is_renewal && !is_metered);
         }
 
         if let Some(long) = &mut self.long
@@ -262,7 +275,7 @@ impl Hold {
 
     /// Returns `true` if the next extension is due.
     pub(crate) fn extension_due(&self, now: Instant) -> bool {
-        matches!(self.extension, Extension::Due(at) if now >= at)
+        matches!(self.extension, Extension::Due(at) | Extension::Heartbeat(at) if now >= at)
     }
 
     pub(crate) fn on_reply(
@@ -362,16 +375,43 @@ impl Hold {
     /// retry.
     fn missed(&mut self, config: &Config, now: Instant, tally: Tally) -> Event {
         let lease = self.lease(config);
-        let at = renewal::try_again_at(now, lease.valid_until, config.validity_nanos());
-        self.extension = Extension::Due(at);
+        let promised_until = self.promises.valid_until(config.quorum());
+
+        // Only heartbeats retry a heartbeat. The usual retries would exceed their budget.
+        let is_only_heartbeat = config.heartbeats().is_some()
+            && self.wanted_ttl(config) == config.ttl()
+            && now < renewal::due_at(promised_until, config.validity_nanos());
+        if is_only_heartbeat {
+            self.schedule_renewal(config, now);
+        } else {
+            let at = renewal::try_again_at(now, lease.valid_until, config.validity_nanos());
+            self.schedule(config, now, Some(at));
+        }
         Event::AtRisk { lease, tally }
     }
 
     fn schedule_renewal(&mut self, config: &Config, now: Instant) {
         let promised_until = self.promises.valid_until(config.quorum());
-        if config.renewal().is_some() && promised_until < self.hold_until {
-            let at = renewal::renew_at(now, promised_until, config.validity_nanos());
-            self.extension = Extension::Due(at);
-        }
+        let is_needed = config.renewal().is_some() && promised_until < self.hold_until;
+        let at = is_needed.then(|| renewal::renew_at(now, promised_until, config.validity_nanos()));
+        self.schedule(config, now, at);
+    }
+
+    /// Schedules the next extension for `due_at`, unless a heartbeat is due earlier (R14).
+    fn schedule(&mut self, config: &Config, now: Instant, due_at: Option<Instant>) {
+        self.extension = match (self.heartbeat_at(config, now), due_at) {
+            (Some(heartbeat_at), Some(at)) if at <= heartbeat_at => Extension::Due(at),
+            (Some(heartbeat_at), _) => Extension::Heartbeat(heartbeat_at),
+            (None, Some(at)) => Extension::Due(at),
+            (None, None) => Extension::Idle,
+        };
+    }
+
+    fn heartbeat_at(&self, config: &Config, now: Instant) -> Option<Instant> {
+        let commands = usize::from(self.heartbeat_commands) + self.sent_to.len();
+        let heartbeats = config.heartbeats().filter(|it| it.allow(commands))?;
+
+        let promised_until = self.promises.valid_until(config.quorum());
+        Some(heartbeats.next_at(now, promised_until.minus_nanos(config.validity_nanos())))
     }
 }

@@ -10,6 +10,9 @@
 //! process is frozen before it can release them. A key shows a winner only if it has more time left
 //! than a claim can have.
 //!
+//! A winner that has died leaves such a key too. So the winner sends [heartbeats](winner), and a
+//! replica that would report success for a running job [watches](Contest::watching) for one.
+//!
 //! A claim that cannot be extended is released, and counts as a failed attempt. After such a
 //! failure, a replica that uses HTTP continues only while it has spare requests in its budget.
 //!
@@ -22,15 +25,19 @@
 //! and at least as long as it would during an outage. Then the call fails. In a Cloudflare Worker,
 //! a waiting replica polls the job every 0.25 s, and less often after 4 s (1.5 s with five nodes).
 
+mod watch;
+
 use core::mem;
 use core::time::Duration;
 
+use self::watch::{MAX_SILENCE, Pulse, Reading, Watch};
 use super::{Failure, NOT_SHARED};
 use crate::config::Config;
 use crate::connecting::LAST_READ_TIMEOUT;
 use crate::inspection::{Content, Sighting};
 use crate::lease::{Token, Ttl};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
+use crate::renewal::Heartbeats;
 use crate::retry::LAST_ATTEMPT_NANOS;
 use crate::settings::{ASK_TIMEOUT, MAX_POLL_DELAY, MAX_REQUESTS, Refusal, WAIT};
 use crate::time::{Instant, nanos};
@@ -71,8 +78,7 @@ pub fn check_settings(keep: Duration, wait: Duration, is_shared: bool) -> Result
     }
 }
 
-/// Returns the ttl of the winner's lock, which is how long a crashed job looks as if it were
-/// running.
+/// Returns the ttl of the winner's lock, which is how long a crashed job cannot run again.
 pub fn lock_ttl(
     keep: Duration,
     recover_after: Option<Duration>,
@@ -96,14 +102,19 @@ pub fn lock_ttl(
     }
 }
 
-/// Returns the winner's configuration, given a `config` whose ttl is `keep`. The winner's keys get
-/// an extra lifetime of one claim.
+/// Returns the winner's configuration, given a `config` with the [full ttl](lock_ttl).
 ///
-/// Without that extra lifetime, the winner's keys would look like a claim in their last seconds.
-/// Other replicas would wait for them to expire, and run the job again.
+/// The winner renews its lock every 5 s, as a heartbeat. If its requests are metered, as over REST
+/// in a Worker, it does so every 10 s, and only until that has cost 12 requests.
+///
+/// If the ttl is `keep`, the keys get an extra lifetime of one claim. Without that, they would look
+/// like a claim in their last seconds. Other replicas would wait for them to expire, and run the
+/// job again.
 #[must_use]
-pub fn winner(config: Config) -> Config {
-    config.with_surplus((claim_nanos(nanos(config.ttl().as_duration())) / 1_000_000) as u32)
+pub fn winner(config: Config, keep: Duration, is_metered: bool) -> Config {
+    let surplus = if config.ttl().as_duration() == keep { claim_nanos(nanos(keep)) } else { 0 };
+    let heartbeats = if is_metered { Heartbeats::Metered } else { Heartbeats::Steady };
+    config.with_surplus((surplus / 1_000_000) as u32).with_heartbeats(heartbeats)
 }
 
 /// Derives the parameters of a claim from the parameters of the run's lock.
@@ -136,16 +147,27 @@ pub enum Obstacle {
     Foreign,
     /// The run's key holds a value that is not a lock, such as an application's record.
     Record,
+    /// Another client has won the run, but has shown no sign of life for 15 s. It may have died, or
+    /// it may still be working: for example, a blocked event loop sends no heartbeats.
+    NoSignOfLife,
+    /// Another client had won the run, but its lock is gone, and the job is not done.
+    Unfinished,
 }
 
 /// The reason and the suggested fix for each [`Obstacle`].
-pub const OBSTACLES: [&str; 5] = [
+pub const OBSTACLES: [&str; 7] = [
     "other attempts have keys on some nodes, but no majority shows a winner; check the nodes",
     "readers hold its lock; give the job another name",
     "its lock was revoked; try again when that has expired, or revoke it with `now`",
     "its key has a text that expires, such as another library's lock; give the job another name",
     "its key has a value that is no lock at all; give the job another name",
+    "its winner shows no sign of life, but may still be working; use `revoke` (with `now`) only if \
+     you know that the winner is dead",
+    "its winner has failed or died, or has lost its lock and may still be working; the job is not \
+     done, and may run again now",
 ];
+/// The words between an obstacle's reason and the time of [`Contest::retry_after`].
+pub const RUNS_AGAIN_IN: &str = "; otherwise the job may run again in ";
 
 impl Obstacle {
     /// Returns the reason and the suggested fix, for a message that names the job.
@@ -221,6 +243,17 @@ pub struct Contest {
     unresponsive: NodeSet,
     /// The node that was polled last. Nodes are polled round-robin.
     watched: usize,
+    /// When the latest read was due to be sent. It was not sent earlier.
+    look_at: Instant,
+    /// The signs of life of the token in each of `keys`. `None` for a key that is not a lock.
+    pulses: [Option<Pulse>; MAX_NODES],
+    /// Set if a running job is skipped only after a sign of life.
+    needs_life: bool,
+    /// Whether the application lets the call wait at all. It does not with a wait of zero.
+    may_wait: bool,
+    /// Set once the wait is over, if the winner has yet to show a sign of life. From then on, the
+    /// replica makes no attempt: the key may vanish because a node has lost it, while the job runs.
+    watch: Option<Watch>,
 }
 
 /// The key of the run on one node.
@@ -288,7 +321,23 @@ impl Contest {
             outdated: NodeSet::EMPTY,
             unresponsive: NodeSet::EMPTY,
             watched: 0,
+            look_at: now,
+            pulses: [None; MAX_NODES],
+            needs_life: false,
+            may_wait: wait != Some(Duration::ZERO),
+            watch: None,
         }
+    }
+
+    /// If `needs_life` is set, skips a running job only after a sign of life, and otherwise fails.
+    ///
+    /// The sign must come after the call has begun, and at most 15 s before its wait ends. The
+    /// replica watches for it until the winner has been silent for 15 s, with at most 12 further
+    /// commands. Set this for a call that cannot tell its caller that the job is still running. It
+    /// has no effect with a wait of zero.
+    #[must_use]
+    pub const fn watching(self, needs_life: bool) -> Self {
+        Self { needs_life: needs_life && self.may_wait, ..self }
     }
 
     /// Shortens the wait for a winner and the wait for the end of an outage by `elapsed`, which is
@@ -325,7 +374,7 @@ impl Contest {
     }
 
     /// Handles a node's reply to a read. Returns `true` if the other nodes' replies are not needed.
-    pub fn handle_sighting(&mut self, node: NodeId, sighting: &Sighting) -> bool {
+    pub fn handle_sighting(&mut self, now: Instant, node: NodeId, sighting: &Sighting) -> bool {
         let content = sighting.content();
         let remaining = sighting.key.remaining.map_or(0, nanos);
         let outlasts_claim = content == Content::Lock && remaining > claim_nanos(self.keep_nanos);
@@ -344,9 +393,20 @@ impl Contest {
             self.outdated.remove(node);
         }
 
+        let reading = Reading { sent: self.look_at, received: now, remaining_nanos: remaining };
+        match &mut self.pulses[node.index()] {
+            pulse if content != Content::Lock => *pulse = None,
+            Some(pulse) if before.owner == owner => pulse.record(reading, self.keep_nanos),
+            Some(pulse) => pulse.renew(reading),
+            pulse => *pulse = Some(Pulse::new(reading)),
+        }
+
         self.known.insert(node);
         self.unresponsive.remove(node);
-        self.evidence() != Evidence::Unclear
+        match (self.evidence(), self.watch) {
+            (Evidence::Running(nodes), Some(_)) => self.is_alive(nodes),
+            (evidence, _) => evidence != Evidence::Unclear,
+        }
     }
 
     /// Returns `Some(true)` if the replies so far show that the job is done, and `Some(false)` if
@@ -359,6 +419,15 @@ impl Contest {
             Evidence::Running(_) | Evidence::Free | Evidence::Blocked => Some(false),
             Evidence::Claimed(_) | Evidence::Unclear => None,
         }
+    }
+
+    /// Returns the time until the job may run again, after [`Obstacle::NoSignOfLife`]. Returns
+    /// `None` for any other obstacle.
+    #[must_use]
+    pub fn retry_after(&self, now: Instant, obstacle: Obstacle) -> Option<Duration> {
+        let expires_at = self.pulses_of(self.quorum.nodes()).map(Pulse::expires_at).max();
+        let left = expires_at.unwrap_or(now).saturating_duration_since(now);
+        (obstacle == Obstacle::NoSignOfLife).then_some(left)
     }
 
     /// Returns the number of HTTP requests that the contest has spent or reserved.
@@ -379,6 +448,10 @@ impl Contest {
     /// Decides the next step. `random` adds jitter, so that replicas do not split the vote again.
     pub fn next(&mut self, now: Instant, random: u8) -> Step {
         let Some(failure) = self.failure else { return Step::Attempt { after: Duration::ZERO } };
+
+        if let Some(watch) = self.watch {
+            return self.keep_watching(now, watch);
+        }
 
         let evidence = self.evidence();
         let mut until = self.wait_deadline;
@@ -418,7 +491,7 @@ impl Contest {
         if !self.outdated.is_empty() {
             let nodes = mem::take(&mut self.outdated);
             self.known = self.known.minus(nodes);
-            return self.look(0, nodes);
+            return self.look(now, 0, nodes);
         }
 
         let left = until.nanos_since(now);
@@ -436,23 +509,78 @@ impl Contest {
             && let Some(until_last) = left.checked_sub(LAST_ATTEMPT_NANOS)
             && (1..=delay).contains(&until_last)
         {
-            return self.look(until_last, self.quorum.nodes());
+            return self.look(now, until_last, self.quorum.nodes());
         }
 
         // If `keep` is too short for claims, any token on a majority looks like a winner. After an
         // outage, that token may be from our own attempt, whose replies were lost. In that case,
         // fail instead of reporting that the job is running.
         let may_be_ours = failure == Failure::Outage && self.keep_nanos < nanos(MIN_KEEP);
-        let candidates = match evidence {
-            Evidence::Running(_) if left == 0 && may_be_ours => return Step::Fail,
-            Evidence::Running(_) if left == 0 => return Step::Running,
-            Evidence::Free if self.is_forgotten => return Step::Blocked(Obstacle::NoWinner),
-            _ if left == 0 => return Step::Blocked(self.obstacle()),
+        match evidence {
+            Evidence::Running(_) if left == 0 && may_be_ours => Step::Fail,
+            Evidence::Running(nodes) if left == 0 && self.needs_life => {
+                let silent_since = self.pulses_of(nodes).map(|pulse| pulse.silent_since).max();
+                self.keep_watching(now, Watch::new(silent_since.unwrap_or(now)))
+            }
+            Evidence::Running(_) if left == 0 => Step::Running,
+            Evidence::Free if self.is_forgotten => Step::Blocked(Obstacle::NoWinner),
+            _ if left == 0 => Step::Blocked(self.obstacle()),
             Evidence::Free => {
                 self.failed_claim = None;
                 let after = self.last_failure.plus_nanos(delay).nanos_since(now);
-                return Step::Attempt { after: Duration::from_nanos(after) };
+                Step::Attempt { after: Duration::from_nanos(after) }
             }
+            Evidence::Running(_)
+            | Evidence::Claimed(_)
+            | Evidence::Done
+            | Evidence::Blocked
+            | Evidence::Unclear => {
+                let node = self.next_node(evidence);
+                self.look(now, delay, node)
+            }
+        }
+    }
+
+    /// Decides the next step of a replica that waits only for a sign of life.
+    fn keep_watching(&mut self, now: Instant, mut watch: Watch) -> Step {
+        let evidence = self.evidence();
+        let outdated = mem::take(&mut self.outdated);
+
+        let (after_nanos, nodes) = match evidence {
+            Evidence::Done => return Step::Done,
+            Evidence::Running(nodes) if self.is_alive(nodes) => return Step::Running,
+            _ if !outdated.is_empty() && watch.try_spend(outdated) => {
+                self.known = self.known.minus(outdated);
+                (0, outdated)
+            }
+            Evidence::Free => return Step::Blocked(Obstacle::Unfinished),
+            Evidence::Blocked => return Step::Blocked(self.obstacle()),
+            _ if watch.is_over() => return Step::Blocked(Obstacle::NoSignOfLife),
+            Evidence::Running(winners) | Evidence::Claimed(winners) => {
+                watch.next_read(now, self.keep_nanos, self.next_node(evidence), winners)
+            }
+            Evidence::Unclear => {
+                watch.next_read(now, self.keep_nanos, self.next_node(evidence), self.quorum.nodes())
+            }
+        };
+
+        self.watch = Some(watch);
+        self.look(now, after_nanos, nodes)
+    }
+
+    /// Returns `true` if the winner has shown a recent sign of life on one of its `nodes`.
+    fn is_alive(&self, nodes: NodeSet) -> bool {
+        let since = self.wait_deadline.saturating_sub(MAX_SILENCE);
+        self.pulses_of(nodes).any(|pulse| pulse.was_renewed_since(since))
+    }
+
+    fn pulses_of(&self, nodes: NodeSet) -> impl Iterator<Item = &Pulse> {
+        nodes.iter().filter_map(|node| self.pulses[node.index()].as_ref())
+    }
+
+    /// Chooses the node to poll next, round-robin.
+    fn next_node(&mut self, evidence: Evidence) -> NodeSet {
+        let candidates = match evidence {
             // Skip unresponsive nodes, because a hung node would delay the result.
             Evidence::Running(nodes) | Evidence::Claimed(nodes)
                 if !nodes.minus(self.unresponsive).is_empty() =>
@@ -462,22 +590,19 @@ impl Contest {
             Evidence::Running(_)
             | Evidence::Claimed(_)
             | Evidence::Done
+            | Evidence::Free
             | Evidence::Blocked
             | Evidence::Unclear => self.quorum.nodes(),
         };
 
-        self.watch_next(delay, candidates)
-    }
-
-    /// Polls the next of the `candidates`, round-robin.
-    fn watch_next(&mut self, after_nanos: u64, candidates: NodeSet) -> Step {
         let later = candidates.minus(NodeSet::first(self.watched + 1)).iter().next();
         let node = later.or(candidates.iter().next());
         self.watched = node.map_or(0, NodeId::index);
-        self.look(after_nanos, node.into_iter().collect())
+        node.into_iter().collect()
     }
 
-    fn look(&mut self, after_nanos: u64, nodes: NodeSet) -> Step {
+    fn look(&mut self, now: Instant, after_nanos: u64, nodes: NodeSet) -> Step {
+        self.look_at = now.plus_nanos(after_nanos);
         self.spend(nodes.len());
         if self.failed_claim.is_some() {
             // Also charge one request per node to the budget. While we wait for this read, the

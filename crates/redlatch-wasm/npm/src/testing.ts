@@ -30,6 +30,8 @@ export class FakeRedlatch extends Redlatch {
             sleep: async (ms, isAwaited) => (node.isDown ? undefined : sleep(ms, isAwaited)),
             // Don't retry failed releases: `reset`, which ends an outage, deletes all keys anyway.
             skipsLateReleases: true,
+            // No winner can die here, and frozen timers would send no heartbeat.
+            trustsWinners: true,
         };
     }
 

@@ -155,12 +155,20 @@ impl Core {
     /// Starts a [`Contest`] for a call of `once`, replacing any earlier contest of this `Core`.
     ///
     /// `elapsed` is how long the call has taken so far. `wait` is negative if that option is not
-    /// set. `extra` is from [`Self::extra_requests`].
-    pub fn contest(&self, keep: f64, wait: f64, elapsed: f64, is_http: bool, extra: i32) {
+    /// set. `extra` is from [`Self::extra_requests`]. For `needs_life`, see [`Contest::watching`].
+    pub fn contest(
+        &self,
+        keep: f64,
+        wait: f64,
+        elapsed: f64,
+        is_http: bool,
+        extra: i32,
+        needs_life: bool,
+    ) {
         let Client { quorum, contest, .. } = &*self.0;
         let wait = (wait >= 0.0).then(|| duration(wait));
         let new = Contest::new(self.0.now(), *quorum, duration(keep), wait, is_http);
-        let new = new.with_extra_requests(extra.try_into().unwrap_or(0));
+        let new = new.with_extra_requests(extra.try_into().unwrap_or(0)).watching(needs_life);
         contest.replace(Some(new.after(duration(elapsed))));
     }
 
@@ -188,31 +196,38 @@ impl Core {
     pub fn contest_sighting(&self, value: &[u8], left: f64, node: usize) -> u32 {
         let mut contest = self.0.contest.borrow_mut();
         let (Some(contest), Some(node)) = (&mut *contest, NodeId::new(node)) else { return 0 };
-        let is_enough = contest.handle_sighting(node, &sighting(value, left));
+        let is_enough = contest.handle_sighting(self.0.now(), node, &sighting(value, left));
         (match contest.is_done() {
+            _ if !is_enough => Progress::Open,
             Some(true) => Progress::Done,
             Some(false) => Progress::NotDone,
-            None if is_enough => Progress::Enough,
-            None => Progress::Open,
+            None => Progress::Enough,
         }) as u32
     }
 
-    /// Outputs [`Contest::next`] as a [`StepKind`], the delay before it, the nodes to inspect as a
-    /// bit mask, the obstacle, and the requests that were spent.
+    /// Outputs [`Contest::next`] as a [`StepKind`], the delay before it, a detail, the obstacle,
+    /// and the requests that were spent.
+    ///
+    /// The detail is the nodes to inspect as a bit mask. For an obstacle, it is
+    /// [`Contest::retry_after`], or -1.
     pub fn contest_step(&self, steps: &Steps, random: u8) {
         let Some(contest) = &mut *self.0.contest.borrow_mut() else { return };
-        let (kind, after, nodes, obstacle) = match contest.next(self.0.now(), random) {
-            Step::Attempt { after } => (StepKind::Attempt, after, 0, 0),
+        let now = self.0.now();
+        let (kind, after, detail, obstacle) = match contest.next(now, random) {
+            Step::Attempt { after } => (StepKind::Attempt, after, 0.0, 0),
             Step::Look { after, nodes } => {
-                (StepKind::Inspect, after, nodes.iter().map(bit).sum(), 0)
+                (StepKind::Inspect, after, nodes.iter().map(bit).sum::<u32>().into(), 0)
             }
-            Step::Done => (StepKind::Done, Duration::ZERO, 0, 0),
-            Step::Running => (StepKind::Running, Duration::ZERO, 0, 0),
-            Step::Blocked(obstacle) => (StepKind::Blocked, Duration::ZERO, 0, obstacle as u32),
-            Step::Fail => (StepKind::Fail, Duration::ZERO, 0, 0),
+            Step::Done => (StepKind::Done, Duration::ZERO, 0.0, 0),
+            Step::Running => (StepKind::Running, Duration::ZERO, 0.0, 0),
+            Step::Blocked(obstacle) => {
+                let retry_after = or_negative(contest.retry_after(now, obstacle));
+                (StepKind::Blocked, Duration::ZERO, retry_after, obstacle as u32)
+            }
+            Step::Fail => (StepKind::Fail, Duration::ZERO, 0.0, 0),
         };
         let spent = contest.spent_requests();
-        steps.step(kind as i32, millis(after), nodes.into(), obstacle.into(), spent.into());
+        steps.step(kind as i32, millis(after), detail, obstacle.into(), spent.into());
     }
 }
 

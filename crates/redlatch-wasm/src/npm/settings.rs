@@ -56,8 +56,8 @@ pub enum Setting {
     IsShared,
     /// 1 for a *claim*: the short-lived lock with which `once` competes for a run.
     IsClaim,
-    /// 1 if this lock lets its holder run a job of `once`, and its ttl is `keep`.
-    IsWinner,
+    /// The job's `keep`, if this lock lets its holder run a job of `once`.
+    Keep,
     /// 1 for a single attempt that is not retried after a split vote.
     IsOnlyAttempt,
     /// 1 if the platform limits the number of HTTP requests per invocation, as Workers do.
@@ -94,8 +94,8 @@ impl Settings<'_> {
         if self.value(Setting::IsShared).is_some() {
             config = config.shared();
         }
-        if self.value(Setting::IsWinner).is_some() {
-            config = once::winner(config);
+        if let Some(keep) = self.duration(Setting::Keep) {
+            config = once::winner(config, keep, self.value(Setting::IsMetered).is_some());
         }
         Ok((config, max_commands))
     }

@@ -337,3 +337,53 @@ fn a_wait_covers_an_outage_to_its_end() {
         }
     }
 }
+
+#[test]
+fn ten_minutes_of_work_cost_a_worker_at_most_12_further_requests() {
+    for nodes in [1, 3, 5] {
+        let world = &World::of(nodes);
+        let redlatch = client(world, true).0;
+        let cost = |run: u32, time: Duration| {
+            let work = async |_| {
+                world.sleep(time).await;
+                Ok::<_, Error>(())
+            };
+            world.requests.set(0);
+            assert_eq!(world.run(redlatch.once("job", run, 3_600 * SECOND, work)), Ok(Some(())));
+            world.requests.get()
+        };
+
+        let (brief, long) = (cost(1, SECOND), cost(2, 600 * SECOND));
+        assert!(long <= brief + 12 && long <= 50, "{nodes} nodes: {brief} and {long} requests");
+    }
+}
+
+#[test]
+fn a_worker_skips_a_living_winner_and_spends_at_most_12_further_requests_on_a_dead_one() {
+    let keep = 3_600 * SECOND;
+    for nodes in [1, 3, 5] {
+        let world = &World::of(nodes);
+        let (winner, watcher) = (client(world, true).0, client(world, true).0);
+        let work = async |_| {
+            world.sleep(60 * SECOND).await;
+            Ok::<_, Error>(())
+        };
+
+        let late = async {
+            world.sleep(11 * SECOND).await;
+            watcher.once("job", 1, keep, work).await
+        };
+        let results = world.run(join(winner.once("job", 1, keep, work), late));
+        assert_eq!(results, (Ok(Some(())), Ok(None)), "{nodes} nodes");
+
+        // A lock that is not renewed looks like the lock of a winner that has died.
+        let _dead = world.run(winner.acquire("job@2", keep)).unwrap();
+        world.requests.set(0);
+        world.run(watcher.run_once("job", 2, keep, work)).unwrap();
+        let unwatched = world.requests.replace(0);
+
+        let error = world.run(watcher.once("job", 2, keep, work)).unwrap_err();
+        assert!(matches!(error, Error::Blocked { retry_after: Some(_), .. }), "{error}");
+        assert!(world.requests.get() <= unwatched + 12, "{}", world.requests.get());
+    }
+}

@@ -100,6 +100,11 @@ fn the_test_sets_the_state_of_a_job() {
         let run = || redlatch.run_once("job", 1, TTL, async |_| Ok::<_, Error>(()));
         fake.start_job("job", 1);
         assert_eq!(run().await, Ok(Outcome::RunningElsewhere));
+        fake.contend("job@2");
+        for run in [1, 2] {
+            let skipped = redlatch.once("job", run, TTL, async |_| Ok::<_, Error>(()));
+            assert_eq!(skipped.await, Ok(None));
+        }
         fake.finish_job("job", 1);
         assert_eq!(run().await, Ok(Outcome::DoneElsewhere));
         fake.forget_job("job", 1);

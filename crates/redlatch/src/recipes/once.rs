@@ -20,9 +20,12 @@ impl Redlatch {
     /// Runs `work` unless another client has run `job` for the same `run`, or is running it. In
     /// that case, returns `None`.
     ///
-    /// With [`Options::wait`], it first waits until the job is done or the wait has elapsed.
-    /// Without that option, it skips a running job. If it has no wait and meets an outage, it
-    /// retries for 10 s or half of `keep`, whichever is less.
+    /// A running job is skipped only after its winner has shown a sign of life, which it does every
+    /// 5 s. After 15 s without one, the call fails, so that a crashed job is not lost in silence.
+    /// With a wait of zero or one attempt, the call skips a running job immediately.
+    ///
+    /// With [`Options::wait`], it first waits until the job is done or the wait has elapsed. If it
+    /// has no wait and meets an outage, it retries for 10 s or half of `keep`, whichever is less.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
     /// the nodes remember the run. Make it longer than any replica can be late, including clock
@@ -52,8 +55,7 @@ impl Redlatch {
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
     /// done; with any other error, `work` was not started. [`Error::Blocked`] means that the job
-    /// could not start although no majority shows that another client has won the run. That error
-    /// includes the reason.
+    /// is not known to be done or to have a living winner. That error includes the reason.
     pub async fn once<T, E, W>(
         &self,
         job: &str,
@@ -65,10 +67,13 @@ impl Redlatch {
         E: From<Error>,
         W: AsyncFnOnce(LeaseView) -> Result<T, E>,
     {
-        self.run_once(job, run, keep, work).await.map(Outcome::into_output)
+        let needs_life = true;
+        let outcome = self.run_job(Resources::of_run(job, run), keep.into(), needs_life, work);
+        outcome.await.map(Outcome::into_output)
     }
 
-    /// Like [`once`](Self::once), but reports whether a skipped job is done or still running.
+    /// Like [`once`](Self::once), but reports whether a skipped job is done or still running. It
+    /// needs no sign of life, so the winner of a job that is still running may be dead.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -97,8 +102,18 @@ impl Redlatch {
         E: From<Error>,
         W: AsyncFnOnce(LeaseView) -> Result<T, E>,
     {
-        let keep = keep.into();
-        let guard = match self.compete(Resources::of_run(job, run), keep.clone()).await? {
+        let needs_life = false;
+        self.run_job(Resources::of_run(job, run), keep.into(), needs_life, work).await
+    }
+
+    async fn run_job<T, E: From<Error>>(
+        &self,
+        name: Resources,
+        keep: Options,
+        needs_life: bool,
+        work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
+    ) -> Result<Outcome<T>, E> {
+        let guard = match self.compete(name, keep.clone(), needs_life).await? {
             Outcome::Ran(guard) => guard,
             Outcome::DoneElsewhere => return Ok(Outcome::DoneElsewhere),
             Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
@@ -139,7 +154,7 @@ impl Redlatch {
         let quorum = self.inner.quorum;
         let mut contest = Contest::new(clock::now(), quorum, Duration::MAX, None, false);
         let is_enough = |node, sighting: &Sighting| {
-            contest.handle_sighting(node, sighting);
+            contest.handle_sighting(clock::now(), node, sighting);
             contest.is_done().is_some()
         };
         self.read_state(&Resources::of_run(job, run), quorum.nodes(), is_enough).await?;
@@ -147,23 +162,32 @@ impl Redlatch {
     }
 
     /// Acquires the lock for one run of a job, unless another client has won that run. If this
-    /// client wins, returns the guard in [`Outcome::Ran`].
+    /// client wins, returns the guard in [`Outcome::Ran`]. For `needs_life`, see [`Contest::watching`].
     #[doc(hidden)]
-    pub async fn compete(&self, name: Resources, keep: Options) -> Result<Outcome<Guard>, Error> {
+    pub async fn compete(
+        &self,
+        name: Resources,
+        keep: Options,
+        needs_life: bool,
+    ) -> Result<Outcome<Guard>, Error> {
         let cleanups = Cleanups::default();
-        cleanups.conclude(self.contest(name, keep, &cleanups).await).await
+        cleanups.conclude(self.contest(name, keep, needs_life, &cleanups).await).await
     }
 
     async fn contest(
         &self,
         name: Resources,
         keep: Options,
+        needs_life: bool,
         cleanups: &Cleanups,
     ) -> Result<Outcome<Guard>, Error> {
         let dialect = self.inner.dialect.with(Compare::Script);
-        let options = self.adjusted(&name, keep.clone().for_run(&self.inner.defaults, dialect)?);
+        let is_metered = false;
+        let options = keep.clone().for_run(&self.inner.defaults, dialect, is_metered)?;
+        let options = self.adjusted(&name, options);
         let wait = self.adjusted(&name, keep.clone()).job_wait();
-        let mut contest = Contest::new(clock::now(), self.inner.quorum, keep.ttl, wait, false);
+        let mut contest = Contest::new(clock::now(), self.inner.quorum, keep.ttl, wait, false)
+            .watching(needs_life);
         let mut last_error = Error::Closed;
 
         loop {
@@ -187,13 +211,17 @@ impl Redlatch {
                 }
                 Step::Look { after, nodes } => {
                     self.sleep(after).await?;
-                    let look = self
-                        .read_state(&name, nodes, |node, seen| contest.handle_sighting(node, seen));
+                    let look = self.read_state(&name, nodes, |node, seen| {
+                        contest.handle_sighting(clock::now(), node, seen)
+                    });
                     self.inner.closing.interrupt(look).await??;
                 }
                 Step::Done => return Ok(Outcome::DoneElsewhere),
                 Step::Running => return Ok(Outcome::RunningElsewhere),
-                Step::Blocked(obstacle) => return Err(last_error.blocked(name, obstacle)),
+                Step::Blocked(obstacle) => {
+                    let retry_after = contest.retry_after(now, obstacle);
+                    return Err(last_error.blocked(name, obstacle, retry_after));
+                }
                 Step::Fail => return Err(last_error),
             }
         }

@@ -78,11 +78,21 @@ export class ContendedError extends AcquireError {
 }
 
 /**
- * A `once` job was not started, although no majority shows that another client is running it or has
- * run it. The message says what blocks it.
+ * A `once` job was not started, and is not known to be done or to have a living winner. The message
+ * says what blocks it.
  */
 export class BlockedError extends AcquireError {
     override readonly name = "BlockedError";
+    /**
+     * If the winner shows no sign of life: the time in ms until its lock expires, unless it is
+     * renewed. The job may then run again.
+     */
+    declare readonly retryAfter: number | undefined;
+
+    constructor(message: string, votes?: readonly Vote[], retryAfter?: number) {
+        super(message, votes);
+        this.retryAfter = retryAfter;
+    }
 }
 
 /** The client was overloaded, so this call was not admitted in time. No command was sent. */

@@ -14,6 +14,7 @@ import {
     OBSTACLES,
     PAUSE,
     Progress,
+    RUNS_AGAIN_IN,
     StepKind,
     WAIT,
 } from "../base/constants.js";
@@ -23,6 +24,7 @@ import {
     BlockedError,
     LostError,
     OverloadedError,
+    duration,
     quoted,
 } from "../base/error.js";
 import type { LockOptions } from "../base/options.js";
@@ -54,6 +56,8 @@ export interface Entry {
      * during an outage.
      */
     readonly maxWait: number | undefined;
+    /** Whether a running job is skipped only after its winner has shown a sign of life. */
+    readonly needsLife: boolean;
     readonly options: LockOptions & { wait: number };
 }
 
@@ -79,7 +83,9 @@ export async function compete(entry: Entry): Promise<Lock | Skipped> {
 
     return withCore(context, async (contest) => {
         const extra = extraRequests(context, entry.maxWait ?? WAIT, entry.options);
-        contest.contest(keep, maxWait, clock.performance() - since, context.isHttp, extra);
+        const elapsed = clock.performance() - since;
+        const needsLife = entry.needsLife && !context.platform.trustsWinners;
+        contest.contest(keep, maxWait, elapsed, context.isHttp, extra, needsLife);
 
         while (!(result instanceof Lock)) {
             const { error, failedExtensions } = result;
@@ -141,7 +147,7 @@ async function watch(
     const { signal } = options;
 
     for (;;) {
-        const [kind, delay, nodeMask, obstacle, spentRequests] = nextStep((steps) => {
+        const [kind, delay, detail, obstacle, spentRequests] = nextStep((steps) => {
             const randomByte = 256 * Math.random();
             contest.contest_step(steps, randomByte);
         });
@@ -158,14 +164,15 @@ async function watch(
             throw error;
         }
         if (kind === StepKind.Blocked) {
-            throw new BlockedError(
-                `job ${quoted([name])} was not run: ${OBSTACLES[obstacle]}`,
-                error.votes,
-            );
+            const message = `job ${quoted([name])} was not run: ${OBSTACLES[obstacle]}`;
+            if (detail < 0) throw new BlockedError(message, error.votes);
+
+            const time = detail < 100_000 ? duration(detail) : `${Math.ceil(detail / 60_000)} min`;
+            throw new BlockedError(message + RUNS_AGAIN_IN + time, error.votes, detail);
         }
 
-        // The step is `StepKind.Inspect`: read the lock on the nodes in `nodeMask`.
-        const nodes = context.nodes.filter((_, index) => (nodeMask >> index) & 1);
+        // The step is `StepKind.Inspect`: read the lock on the nodes in the bit mask `detail`.
+        const nodes = context.nodes.filter((_, index) => (detail >> index) & 1);
         await readStateUntil(Progress.Enough, context, contest, name, nodes);
     }
 }
@@ -212,7 +219,7 @@ async function extendClaim(
         isContinued: true,
         after: claim.sender.latest,
     };
-    const extras: Extras = { kind: ttl === keep ? "winner" : "renewed" };
+    const extras: Extras = { kind: "renewed", keep };
     const hold = redlatch.adoptHold(context, resources, ttl, options, lease, extras);
     claim.detach();
 

@@ -14,7 +14,7 @@ import { FOREVER, refuseShared, withCore } from "./shared.js";
 
 /**
  * The result of {@link runOnce}: this client `ran` the job, another one has finished it (`done`),
- * or another one is `running` it and may still fail.
+ * or another one is `running` it, and may still fail or may have died.
  */
 export type Outcome<T> =
     { readonly state: "ran"; readonly output: T } | { readonly state: "done" | "running" };
@@ -22,7 +22,13 @@ export type Outcome<T> =
 /**
  * Runs `work` unless another client has run `job` for the same `run`, or is running it. In that
  * case it resolves to `null`. With `wait`, it first waits until the job is done or the wait times
- * out. Without `wait`, it waits only during an outage, for 10 s or half of `keep`.
+ * out. Without `wait`, it waits during an outage, for 10 s or half of `keep`.
+ *
+ * A running job is skipped only after its winner has shown a sign of life, which it does every 5 s.
+ * After 15 s without one, the call fails, so that a crashed job is not lost in silence. With
+ * `wait: 0` or `maxAttempts: 1`, the call skips a running job immediately. A living winner shows no
+ * life while it blocks its event loop, or has extended its lock beyond the ttl. Over REST in a
+ * Worker, it shows life every 10 s, and only until that has cost 12 requests.
  *
  * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember the
  * run for `keep` ms, so make `keep` longer than a replica can be late, including its `wait`. If
@@ -31,7 +37,7 @@ export type Outcome<T> =
  * runs the job until `recoverAfter` or `keep` is over.
  *
  * Rejects with `LostError` if the lock was lost before `work` was done, and with `BlockedError` if
- * something blocks the run but no majority shows that another client has won the run.
+ * the job is not known to be done or to have a living winner.
  */
 export async function once<T>(
     redlatch: Client,
@@ -40,17 +46,33 @@ export async function once<T>(
     keep: number,
     ...rest: [work: Work<T>] | [options: JobOptions | undefined, work: Work<T>]
 ): Promise<T | null> {
-    const outcome = await runOnce(redlatch, job, run, keep, ...rest);
+    const needsLife = true;
+    const outcome = await runJob<T>(redlatch, job, run, keep, needsLife, rest);
     return outcome.state === "ran" ? outcome.output : null;
 }
 
-/** Like {@link once}, but says whether a job that was skipped is done or still running. */
+/**
+ * Like {@link once}, but says whether a job that was skipped is done or still running. It needs no
+ * sign of life, so the winner of a job that is still running may be dead.
+ */
 export async function runOnce<T>(
     redlatch: Client,
     job: string,
     run: string | number | Date,
     keep: number,
     ...rest: [work: Work<T>] | [options: JobOptions | undefined, work: Work<T>]
+): Promise<Outcome<T>> {
+    const needsLife = false;
+    return await runJob(redlatch, job, run, keep, needsLife, rest);
+}
+
+async function runJob<T>(
+    redlatch: Client,
+    job: string,
+    run: string | number | Date,
+    keep: number,
+    needsLife: boolean,
+    rest: readonly unknown[],
 ): Promise<Outcome<T>> {
     const [given, work] = workOf<T>("once", rest);
     // Refuse a client from another copy of the package. Its locks belong to that copy's `Lock`
@@ -73,7 +95,8 @@ export async function runOnce<T>(
 
     const ttl = ttlOf(context, keep, recoverAfter);
     const maxWait = options.maxAttempts === 1 ? 0 : given.wait;
-    const lock = await traced(compete({ redlatch, context, name, keep, ttl, maxWait, options }));
+    const entry = { redlatch, context, name, keep, ttl, maxWait, needsLife, options };
+    const lock = await traced(compete(entry));
     if (typeof lock === "string") return { state: lock };
 
     let output: T;
@@ -105,7 +128,7 @@ export async function isDone(
     const progress = await withCore(context, (contest) => {
         // Use a contest only to interpret the nodes' replies. It makes no attempt, so its wait is
         // 0.
-        contest.contest(FOREVER, 0, 0, false, 0);
+        contest.contest(FOREVER, 0, 0, false, 0, false);
         return readStateUntil(Progress.NotDone, context, contest, nameOf(job, run), context.nodes);
     });
     return progress === Progress.Done;

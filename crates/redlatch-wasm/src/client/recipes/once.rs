@@ -19,9 +19,15 @@ impl Redlatch {
     /// Runs `work` unless another client has run `job` for the same `run`, or is running it. In
     /// that case, returns `None`.
     ///
-    /// With [`Options::wait`], it first waits until the job is done or the wait times out. Without
-    /// that option, it skips a running job. If it has no wait and meets an outage, it retries for
-    /// 10 s or half of `keep`, whichever is less.
+    /// A running job is skipped only after its winner has shown a sign of life, which it does every
+    /// 5 s. After 15 s without one, the call fails, so that a crashed job is not lost in silence.
+    /// With a wait of zero or one attempt, the call skips a running job immediately.
+    ///
+    /// Over REST in a Worker, a winner shows life every 10 s, and only until that has cost 12
+    /// requests. Calls that come later can fail beside a living winner.
+    ///
+    /// With [`Options::wait`], it first waits until the job is done or the wait times out. If it has
+    /// no wait and meets an outage, it retries for 10 s or half of `keep`, whichever is less.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
     /// the nodes remember the run. It must exceed the longest delay of any replica, including clock
@@ -47,9 +53,8 @@ impl Redlatch {
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
-    /// done; with any other error, `work` was not started. [`Error::Blocked`] means that something
-    /// blocks the run, although no majority shows that another client has won it. The error names
-    /// the obstacle.
+    /// done; with any other error, `work` was not started. [`Error::Blocked`] means that the job
+    /// is not known to be done or to have a living winner. The error names the obstacle.
     pub async fn once<T, E: From<Error>>(
         &self,
         job: &str,
@@ -57,11 +62,13 @@ impl Redlatch {
         keep: impl Into<Options>,
         work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        self.run_once(job, run, keep, work).await.map(Outcome::into_output)
+        let needs_life = true;
+        let outcome = self.run_job(Resources::of_run(job, run), keep.into(), needs_life, work);
+        outcome.await.map(Outcome::into_output)
     }
 
     /// Like [`once`](Self::once), but reports whether a job that was skipped is done or still
-    /// running.
+    /// running. It needs no sign of life, so the winner of a job that is still running may be dead.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -86,9 +93,19 @@ impl Redlatch {
         keep: impl Into<Options>,
         work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Outcome<T>, E> {
+        let needs_life = false;
+        self.run_job(Resources::of_run(job, run), keep.into(), needs_life, work).await
+    }
+
+    async fn run_job<T, E: From<Error>>(
+        &self,
+        name: Resources,
+        keep: Options,
+        needs_life: bool,
+        work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
+    ) -> Result<Outcome<T>, E> {
         self.inner.check_runtime()?;
-        let keep = keep.into();
-        let guard = match self.compete(Resources::of_run(job, run), &keep).await? {
+        let guard = match self.compete(name, &keep, needs_life).await? {
             Outcome::Ran(guard) => guard,
             Outcome::DoneElsewhere => return Ok(Outcome::DoneElsewhere),
             Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
@@ -130,7 +147,7 @@ impl Redlatch {
         let quorum = self.inner.quorum;
         let mut contest = Contest::new(self.inner.now(), quorum, Duration::MAX, None, false);
         let is_enough = |node, sighting: &Sighting| {
-            contest.handle_sighting(node, sighting);
+            contest.handle_sighting(self.inner.now(), node, sighting);
             contest.is_done().is_some()
         };
         self.read_state(&Resources::of_run(job, run), quorum.nodes(), ASK_TIMEOUT, is_enough)
@@ -139,14 +156,21 @@ impl Redlatch {
     }
 
     /// Competes with other clients for the lock `name`, which stands for one run of a job. Returns
-    /// `Outcome::Ran` with the guard if this client wins, although the job has yet to run.
-    async fn compete(&self, name: Resources, keep: &Options) -> Result<Outcome<Guard>, Error> {
+    /// `Outcome::Ran` with the guard if this client wins, although the job has yet to run. For
+    /// `needs_life`, see [`Contest::watching`].
+    async fn compete(
+        &self,
+        name: Resources,
+        keep: &Options,
+        needs_life: bool,
+    ) -> Result<Outcome<Guard>, Error> {
         let inner = &self.inner;
-        let options = keep.clone().for_run(&inner.defaults, inner.dialect)?;
+        let options = keep.clone().for_run(&inner.defaults, inner.dialect, inner.is_metered)?;
         let wait = keep.job_wait();
         let extra = inner.extra_requests(wait.unwrap_or(Options::WAIT), &options);
         let mut contest = Contest::new(inner.now(), inner.quorum, keep.ttl, wait, inner.is_http)
-            .with_extra_requests(extra.unwrap_or(0));
+            .with_extra_requests(extra.unwrap_or(0))
+            .watching(needs_life);
 
         // Limit how long an attempt may wait for an admission slot. Another replica's done mark
         // expires after `keep`, so an attempt that begins later would repeat the job. Allow only
@@ -184,12 +208,16 @@ impl Redlatch {
                 Step::Look { after, nodes } => {
                     inner.sleep(after).await;
                     let timeout = contest.read_timeout(inner.now());
-                    let is_enough = |node, seen: &Sighting| contest.handle_sighting(node, seen);
+                    let is_enough =
+                        |node, seen: &Sighting| contest.handle_sighting(inner.now(), node, seen);
                     self.read_state(&name, nodes, timeout, is_enough).await?;
                 }
                 Step::Done => return Ok(Outcome::DoneElsewhere),
                 Step::Running => return Ok(Outcome::RunningElsewhere),
-                Step::Blocked(obstacle) => return Err(last_error.blocked(name, obstacle)),
+                Step::Blocked(obstacle) => {
+                    let retry_after = contest.retry_after(inner.now(), obstacle);
+                    return Err(last_error.blocked(name, obstacle, retry_after));
+                }
                 Step::Fail if extra.is_none() && contest.spent_requests() == MAX_REQUESTS => {
                     return Err(last_error.with_spent_budget());
                 }

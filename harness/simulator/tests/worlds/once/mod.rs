@@ -28,9 +28,15 @@ const RACE: Scenario = Scenario {
     round_trip_ms: 80,
     recover_after: None,
     late_ms: 0,
+    work_ms: 0,
+    max_hold: Duration::MAX,
+    needs_life: false,
     fault: None,
     bug: None,
 };
+
+/// Seven replicas need a sign of life. They come 20 s after the first has begun a minute of work.
+const WATCH: Scenario = Scenario { late_ms: 20_000, work_ms: 60_000, needs_life: true, ..RACE };
 
 fn count(outcome: &Outcome, end: End) -> usize {
     outcome.ends.iter().filter(|it| **it == end).count()
@@ -231,5 +237,75 @@ fn a_crashed_job_is_skipped_for_its_time_and_then_runs_again() {
             let counts = (count(&outcome, End::Ran), count(&outcome, End::Error));
             assert_eq!(counts, (runs, 0), "{scenario:?}, seed {seed}");
         }
+    }
+}
+
+/// R14
+#[test]
+fn replicas_that_need_a_sign_of_life_skip_the_job_of_a_living_winner() {
+    let fails_nowhere = |(scenario, seed): (Scenario, u64)| {
+        let outcome = scenario.run(seed);
+        is_safe(&outcome) && count(&outcome, End::Ran) == 1 && count(&outcome, End::Error) == 0
+    };
+    for scenario in [
+        WATCH,
+        Scenario { late_ms: 0, ..WATCH },
+        Scenario { late_ms: 0, work_ms: 0, ..WATCH },
+        Scenario { work_ms: 22_000, ..WATCH },
+        Scenario { keep: 24 * KEEP, ..WATCH },
+        Scenario { keep: Duration::from_secs(12), ..WATCH },
+        Scenario { max_hold: Duration::from_secs(90), ..WATCH },
+        Scenario { fault: Some(Fault::Down), ..WATCH },
+        Scenario { fault: Some(Fault::Hang), ..WATCH },
+    ] {
+        for run in variants(scenario) {
+            assert!(fails_nowhere(run), "{run:?}: {:?}", run.0.run(run.1));
+        }
+    }
+
+    // The outage would outlast a short `recover_after`.
+    for (scenario, seed) in variants(Scenario { fault: Some(Fault::OutageWhileWorking), ..WATCH }) {
+        let scenario = Scenario { recover_after: None, ..scenario };
+        assert!(fails_nowhere((scenario, seed)), "{scenario:?}, seed {seed}");
+    }
+    assert!(!variants(Scenario { bug: Some(Bug::NoHeartbeats), ..WATCH }).all(fails_nowhere));
+}
+
+#[test]
+fn no_replica_that_needs_a_sign_of_life_skips_the_job_of_a_dead_winner() {
+    let crash = Scenario { fault: Some(Fault::Crash), late_ms: 1_000, ..WATCH };
+    let late_crash = Scenario { fault: Some(Fault::CrashAtEnd), work_ms: 22_000, ..WATCH };
+    for scenario in [crash, late_crash, Scenario { work_ms: 17_000, ..late_crash }] {
+        for (scenario, seed) in variants(scenario) {
+            for wait_ms in [scenario.wait_ms, 40_000] {
+                let outcome = Scenario { wait_ms, ..scenario }.run(seed);
+                assert!(
+                    is_safe(&outcome),
+                    "{scenario:?}, wait {wait_ms}, seed {seed}: {outcome:?}"
+                );
+            }
+        }
+
+        let mut canaries = variants(Scenario { bug: Some(Bug::TrustsKey), ..scenario });
+        assert!(canaries.any(|(scenario, seed)| !is_safe(&scenario.run(seed))));
+    }
+
+    for (scenario, seed) in variants(crash) {
+        let outcome = Scenario { recover_after: None, ..scenario }.run(seed);
+        assert_eq!(outcome.ends, [End::Error; RACE.replicas - 1], "{scenario:?}, seed {seed}");
+        assert!(outcome.slowest_error_ms < 16_000, "{scenario:?}, seed {seed}: {outcome:?}");
+    }
+}
+
+#[test]
+fn only_a_replica_with_a_wait_takes_over_a_job_whose_key_goes_early() {
+    let failing = Scenario { fault: Some(Fault::JobFails), late_ms: 500, work_ms: 1_000, ..WATCH };
+    for seed in seeds(SEEDS) {
+        let without_wait = failing.run(seed);
+        assert_eq!(count(&without_wait, End::Error), RACE.replicas - 1, "seed {seed}");
+
+        let with_wait = Scenario { wait_ms: 10_000, ..failing }.run(seed);
+        let counts = (count(&with_wait, End::Ran), count(&with_wait, End::Error));
+        assert_eq!(counts, (1, 0), "seed {seed}");
     }
 }

@@ -33,6 +33,12 @@ pub(crate) struct Scenario {
     pub(crate) recover_after: Option<Duration>,
     /// All replicas but the first begin this much later.
     pub(crate) late_ms: u64,
+    /// The job takes this long, and up to 2 s more.
+    pub(crate) work_ms: u64,
+    pub(crate) max_hold: Duration,
+    /// Whether a replica skips a running job only after a sign of life, as `once` does. Otherwise
+    /// it behaves like `run_once`.
+    pub(crate) needs_life: bool,
     pub(crate) fault: Option<Fault>,
     pub(crate) bug: Option<Bug>,
 }
@@ -51,6 +57,10 @@ pub(crate) enum Fault {
     JobFails,
     /// The first winner crashes as its job begins.
     Crash,
+    /// The first winner crashes as its job ends, before it marks the job.
+    CrashAtEnd,
+    /// All nodes are down from 24 s to 28 s.
+    OutageWhileWorking,
     /// All nodes go down for 4 s when the first claim is granted.
     OutageAtClaim,
     /// The nodes run the first extension of a claim, but then a 4 s outage loses all replies and
@@ -99,6 +109,10 @@ pub(crate) enum Bug {
     /// length of a claim. Otherwise they look like a claim in their last seconds, so other replicas
     /// wait for them to expire and run the job again.
     NoSurplus,
+    /// A replica takes a winner's key for a sign of life.
+    TrustsKey,
+    /// A winner renews its lock only as other holders do.
+    NoHeartbeats,
     /// In an outage, a call without a wait fails immediately (`NoPatience`), or only after 10 s
     /// (`LongPatience`).
     NoPatience,
@@ -130,7 +144,12 @@ pub(crate) struct Outcome {
     ///
     /// Skipping a job as running is wrong unless some replica had won the job and was still going
     /// to run it. Skipping a job as done is wrong unless some replica had finished the job.
+    ///
+    /// If a replica needs a sign of life, the winner must also have been alive during the call, and
+    /// in the last 15 s of its wait.
     pub(crate) baseless_skips: usize,
+    /// The longest call of a replica that has failed.
+    pub(crate) slowest_error_ms: u64,
     pub(crate) max_requests: u64,
     /// How many nodes have the mark shortly before `keep` has passed, and shortly after.
     pub(crate) marks: [usize; 2],
@@ -173,13 +192,15 @@ impl Scenario {
                 self.late_ms * MS + world.kernel.dice.between(0, self.spread_ms * MS)
             };
             let (now, wait) = (Instant::from_nanos(at), wait.map(Duration::from_millis));
-            let contest = Contest::new(now, world.quorum, self.keep, wait, true);
+            let contest = Contest::new(now, world.quorum, self.keep, wait, true)
+                .watching(self.needs_life && self.bug != Some(Bug::TrustsKey));
             world.replicas.push(Replica {
                 contest,
                 began: at,
                 look: 0,
                 requests: 0,
                 won: None,
+                died: u64::MAX,
                 mark: None,
             });
             world.kernel.at(at, replica, Own::Step(0));
@@ -206,6 +227,8 @@ struct Replica {
     /// When the replica's claim was granted, and when the replica released it. The interval has no
     /// end if the replica never releases.
     won: Option<(u64, u64)>,
+    /// When the last command of a crashed replica has arrived.
+    died: u64,
     mark: Option<(Marking, Token)>,
 }
 
@@ -279,10 +302,10 @@ impl World {
             }
             Own::Sighting(node, look, value) if look == self.replicas[replica].look => {
                 let sighting = lend(&value, Sighting::of).expect("an answer to a look");
-                let contest = &mut self.replicas[replica].contest;
+                let (now, contest) = (self.kernel.instant(), &mut self.replicas[replica].contest);
                 let is_credulous = self.scenario.bug == Some(Bug::OneNodeIsEvidence);
                 let nodes = self.quorum.nodes().iter().filter(|it| *it == node || is_credulous);
-                let is_enough = nodes.map(|it| contest.handle_sighting(it, &sighting)).last();
+                let is_enough = nodes.map(|it| contest.handle_sighting(now, it, &sighting)).last();
                 if is_enough == Some(true) {
                     self.step(replica);
                 }
@@ -366,7 +389,11 @@ impl World {
             }
             Step::Done => self.skip(replica, End::Done),
             Step::Running => self.skip(replica, End::Running),
-            Step::Blocked(_) | Step::Fail => self.outcome.ends.push(End::Error),
+            Step::Blocked(_) | Step::Fail => {
+                let call_ms = (now - self.replicas[replica].began) / MS;
+                self.outcome.slowest_error_ms = self.outcome.slowest_error_ms.max(call_ms);
+                self.outcome.ends.push(End::Error);
+            }
         }
     }
 
@@ -432,11 +459,11 @@ impl World {
                 if self.runs == 0 && self.scenario.fault == Some(Fault::Crash) =>
             {
                 self.runs += 1;
-                session.hand_over(now);
+                self.crash(replica, hold);
             }
             (Stage::Prolonging, Event::Extended(_)) => {
                 *stage = Stage::Working;
-                let work = self.kernel.dice.between(0, 2_000 * MS);
+                let work = self.scenario.work_ms * MS + self.kernel.dice.between(0, 2_000 * MS);
                 self.kernel.after(work, replica, Own::Worked(hold));
             }
             (Stage::Prolonging, Event::AtRisk { lease, .. }) => {
@@ -471,6 +498,8 @@ impl World {
         self.runs += 1;
         if self.runs == 1 && self.scenario.fault == Some(Fault::JobFails) {
             self.end_with(replica, hold, End::JobFailed);
+        } else if self.runs == 1 && self.scenario.fault == Some(Fault::CrashAtEnd) {
+            self.crash(replica, hold);
         } else if self.scenario.bug == Some(Bug::ForgetsRun) {
             self.end_with(replica, hold, End::Ran);
         } else {
@@ -487,6 +516,11 @@ impl World {
             self.mark(replica);
         }
         self.drive(hold);
+    }
+
+    fn crash(&mut self, replica: usize, hold: usize) {
+        self.sessions[hold].session.hand_over(self.kernel.instant());
+        self.replicas[replica].died = self.kernel.now() + self.scenario.round_trip_ms * MS;
     }
 
     fn mark(&mut self, replica: usize) {
@@ -536,7 +570,11 @@ impl World {
     /// what the replicas did, not the nodes.
     fn skip(&mut self, replica: usize, end: End) {
         let began = self.replicas[replica].began;
-        let has_won = |other: &Replica| other.won.is_some_and(|(_, until)| until >= began);
+        let Scenario { needs_life, wait_ms, .. } = self.scenario;
+        let alive_at = if needs_life { began + wait_ms.saturating_sub(15_000) * MS } else { 0 };
+        let has_won = |other: &Replica| {
+            other.died >= alive_at && other.won.is_some_and(|(_, until)| until >= began)
+        };
         let has_basis = if end == End::Done {
             self.finished_at.is_some()
         } else {
@@ -547,12 +585,15 @@ impl World {
     }
 
     fn config(&self) -> Config {
-        let Scenario { keep, recover_after, .. } = self.scenario;
+        let Scenario { keep, recover_after, max_hold, .. } = self.scenario;
         let ttl = once::lock_ttl(keep, recover_after, None).expect("legal times");
         let config = Config::new(self.quorum, Ttl::new(ttl).expect("a ttl")).expect("a long ttl");
-        let config = config.with_renewal(Renewal::up_to(Duration::MAX));
-        let has_surplus = ttl == keep && self.scenario.bug != Some(Bug::NoSurplus);
-        if has_surplus { once::winner(config) } else { config }
+        let config = config.with_renewal(Renewal::up_to(max_hold));
+        match self.scenario.bug {
+            Some(Bug::NoHeartbeats) => config,
+            Some(Bug::NoSurplus) => once::winner(config, Duration::MAX, false),
+            Some(_) | None => once::winner(config, keep, false),
+        }
     }
 
     // The network and the nodes.
@@ -615,6 +656,7 @@ impl World {
         let is_out = match self.scenario.fault {
             Some(Fault::OutageAtClaim) => self.has_just_claimed(),
             Some(Fault::OutageAtEnd) => self.has_just_ended(1_000),
+            Some(Fault::OutageWhileWorking) => (24_000..28_000).contains(&(self.kernel.now() / MS)),
             Some(Fault::CutOffAfterAttempt) => {
                 let has_attempted = self.replicas[replica].look > 1;
                 replica > 0 && has_attempted && self.kernel.now() < 10_000 * MS
