@@ -162,7 +162,8 @@ impl Redlatch {
     }
 
     /// Acquires the lock for one run of a job, unless another client has won that run. If this
-    /// client wins, returns the guard in [`Outcome::Ran`]. For `needs_life`, see [`Contest::watching`].
+    /// client wins, returns the guard in [`Outcome::Ran`]. For `needs_life`, see
+    /// [`Contest::watching`].
     #[doc(hidden)]
     pub async fn compete(
         &self,

@@ -26,8 +26,8 @@ impl Redlatch {
     /// Over REST in a Worker, a winner shows life every 10 s, and only until that has cost 12
     /// requests. Calls that come later can fail beside a living winner.
     ///
-    /// With [`Options::wait`], it first waits until the job is done or the wait times out. If it has
-    /// no wait and meets an outage, it retries for 10 s or half of `keep`, whichever is less.
+    /// With [`Options::wait`], it first waits until the job is done or the wait times out. If it
+    /// has no wait and meets an outage, it retries for 10 s or half of `keep`, whichever is less.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
     /// the nodes remember the run. It must exceed the longest delay of any replica, including clock
