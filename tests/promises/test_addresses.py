@@ -22,7 +22,7 @@ ADDRESSES = {
         ("valkey://{open}", 0),
         ("redis://{open}/2", 2),
         ("redis://{open}?db=2", 2),
-        ("redis://{open}/1?database=2", 2),
+        ("redis://{open}?database=2", 2),
         ("redis://{open}?tls=false", 0),
         ("redis://{open}?protocol=resp3", 0),
         ("redis://{open}/2?protocol=2", 2),

@@ -1,5 +1,6 @@
 //! Error hints and timeouts shared by all clients that connect to an address.
 
+use core::fmt;
 use core::time::Duration;
 
 /// The hint for an address in the format of StackExchange.Redis, which Azure hands out.
@@ -62,6 +63,42 @@ pub const WORKER_SHORT_TIMEOUT: &str =
 pub fn tls_parameter(key: &str, value: &str) -> Option<&'static str> {
     let is_off = WITHOUT_TLS.iter().any(|it| value.eq_ignore_ascii_case(it));
     ["tls", "ssl"].into_iter().find(|it| key.eq_ignore_ascii_case(it) && !is_off)
+}
+
+/// An address names two different databases. Redis libraries disagree on which of them counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TwoDatabases {
+    /// The database that has the locks of 0.1.10, which accepted such an address.
+    pub used: u32,
+}
+
+impl TwoDatabases {
+    /// Checks that the path and each parameter `db` or `database` are empty or name `used`.
+    ///
+    /// # Errors
+    /// If one of them names another database.
+    pub fn check<'a>(
+        used: u32,
+        in_path: &'a str,
+        query: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<(), Self> {
+        let parameters = query.into_iter().filter(|(key, _)| matches!(*key, "db" | "database"));
+        let mut named = parameters.map(|(_, value)| value).chain([in_path.trim_matches('/')]);
+
+        let do_agree = named.all(|it| it.is_empty() || it.parse() == Ok(used));
+        if do_agree { Ok(()) } else { Err(Self { used }) }
+    }
+}
+
+impl fmt::Display for TwoDatabases {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "names two databases; Redlatch 0.1.10 used database {}, so keep only that one, because \
+             another would move your locks",
+            self.used
+        )
+    }
 }
 
 /// The hint for a failed connection through a Cloudflare Worker's binding.

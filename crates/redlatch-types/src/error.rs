@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redlatch_core::connecting::TwoDatabases;
 use redlatch_core::inspection::{Content, FOREIGN_TEXT, QUARANTINE_TEXT, RECORD_TEXT};
 use redlatch_core::load::OVERLOADED;
 use redlatch_core::recipes::once::RUNS_AGAIN_IN;
@@ -158,6 +159,11 @@ pub enum InvalidInput {
         index: usize,
         /// Why the address is invalid. The text contains no credentials.
         reason: String,
+    },
+    /// The address of edge Rust's `Tcp` names two different databases.
+    TwoDatabases {
+        /// The database to keep: the first in the query, or else the one in the path.
+        keep: u32,
     },
     /// Two nodes have the same address or name.
     DuplicateNode {
@@ -499,6 +505,9 @@ impl fmt::Display for InvalidInput {
                  or redis+unix:///PATH, with USER:PASSWORD@ before HOST if the server needs them",
                 index + 1
             ),
+            Self::TwoDatabases { keep } => {
+                write!(f, "the address {}", TwoDatabases { used: *keep })
+            }
             Self::DuplicateNode { name } => write!(
                 f,
                 "node {name} is listed twice; a majority needs independent servers, so list each one once"

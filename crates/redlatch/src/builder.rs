@@ -130,11 +130,11 @@ impl Builder {
     /// credentials for the servers; sentinels may have their own, as
     /// `?sentinel_username=…&sentinel_password=…`. Errors and logs name the node by host and port.
     ///
-    /// The query of an address can have `db`, or else `database`, which overrides the database in
-    /// the path. `tls` or `ssl` turns TLS on, unless its value is empty, `false`, `0`, `no`, `off`,
-    /// `none`, `disable` or `disabled`. `user` and `pass` are the credentials on a Unix socket.
-    /// `protocol` is `resp2` or `resp3`. For a single server, the client reports and ignores other
-    /// parameters.
+    /// The query of an address can have `db` or `database`. An address that names two different
+    /// databases is invalid. `tls` or `ssl` turns TLS on, unless its value is empty, `false`, `0`,
+    /// `no`, `off`, `none`, `disable` or `disabled`. `user` and `pass` are the credentials on a Unix
+    /// socket. `protocol` is `resp2` or `resp3`. For a single server, the client reports and
+    /// ignores other parameters.
     ///
     /// # Reconnects
     ///

@@ -130,7 +130,8 @@ impl Endpoint {
     /// `redis+unix:///run/redis.sock?db=2`, or a bare address. They must be different servers, and
     /// all clients should name them alike.
     ///
-    /// A URL's query may have only `db`, `user` and `pass`.
+    /// A URL's query may have only `db`, `user` and `pass`. A URL that names two databases is
+    /// invalid.
     ///
     /// # Errors
     /// If a node is invalid, or there are none or too many.

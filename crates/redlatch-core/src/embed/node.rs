@@ -7,12 +7,36 @@ use core::fmt;
 use core::net::Ipv6Addr;
 
 use super::resp;
-use crate::connecting::{CONNECTION_STRING, is_connection_string, tls_parameter};
+use crate::connecting::{CONNECTION_STRING, TwoDatabases, is_connection_string, tls_parameter};
 use crate::wire::ScriptCall;
 
 const INVALID_HOST: &str = "the host or port is not valid; write redis://USER:PASSWORD@HOST:PORT";
+const NO_DATABASE: &str = "has a database that is not a number";
 const ENCODE: &str =
     "percent-encode the special characters of a password: # as %23, / as %2F, ? as %3F, % as %25";
+
+/// Why a URL is refused. It never quotes the URL.
+#[derive(Clone, Copy, Debug)]
+pub enum UrlError {
+    /// The reason, and a hint.
+    Invalid(&'static str),
+    TwoDatabases(TwoDatabases),
+}
+
+impl From<&'static str> for UrlError {
+    fn from(reason: &'static str) -> Self {
+        Self::Invalid(reason)
+    }
+}
+
+impl fmt::Display for UrlError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Invalid(reason) => f.write_str(reason),
+            Self::TwoDatabases(error) => error.fmt(f),
+        }
+    }
+}
 
 /// One TCP server. Its URL is parsed in the same way as in the native client and in the npm
 /// package's `connect`.
@@ -34,13 +58,13 @@ impl Server {
     /// differently, and leaves the rest to the endpoint's parser.
     ///
     /// # Errors
-    /// Returns the reason and a hint, neither of which quotes the URL.
-    pub fn parse(url: &str) -> Result<Self, &'static str> {
-        let explain = |why| if is_connection_string(url) { CONNECTION_STRING } else { why };
+    /// If the URL is invalid, or names anything else.
+    pub fn parse(url: &str) -> Result<Self, UrlError> {
+        let explain = |why| if is_connection_string(url) { CONNECTION_STRING.into() } else { why };
         Self::read(url.trim()).map_err(explain)
     }
 
-    fn read(url: &str) -> Result<Self, &'static str> {
+    fn read(url: &str) -> Result<Self, UrlError> {
         let (scheme, rest) = tcp_scheme(url)?;
         let (rest, fragment) = split(rest, '#');
         let (rest, query) = split(rest, '?');
@@ -56,17 +80,19 @@ impl Server {
             key.contains('@') || (value.contains('@') && !is_parameter)
         });
         if has_password_in_query || path.contains('@') || fragment.contains('@') {
-            return Err(ENCODE);
+            return Err(ENCODE.into());
         }
 
         let authority = authority.strip_suffix(':').unwrap_or(authority);
         let mut node = Node::parse(&format!("{scheme}://{authority}")).map_err(|_| INVALID_HOST)?;
         node.address = normalized(&node.address)?;
         node.database = database_of(path, &query)?;
+        TwoDatabases::check(node.database, path, query.iter().copied())
+            .map_err(UrlError::TwoDatabases)?;
 
         let is_insecure = node.needs_tls && !fragment.is_empty();
         if is_insecure && fragment != "insecure" {
-            return Err("with TLS, only `#insecure` may stand at the end of an address");
+            return Err("with TLS, only `#insecure` may stand at the end of an address".into());
         }
 
         let requests_tls = |(key, value): &(&str, &str)| tls_parameter(key, value);
@@ -117,23 +143,25 @@ impl Node {
     pub(super) fn parse_all<'a>(urls: impl Iterator<Item = &'a str>) -> Result<Vec<Self>, String> {
         let mut nodes: Vec<Self> = Vec::new();
         for (place, url) in (1..).zip(urls) {
-            let invalid = |why| format!("node {place} {why}");
+            let invalid = |why: UrlError| format!("node {place} {why}");
             let node = Self::parse(url.trim()).map_err(invalid)?;
             if nodes.iter().any(|other| other.address.eq_ignore_ascii_case(&node.address)) {
-                return Err(invalid("is listed twice; each node must be a server of its own"));
+                return Err(invalid(
+                    "is listed twice; each node must be a server of its own".into(),
+                ));
             }
             nodes.push(node);
         }
         Ok(nodes)
     }
 
-    fn parse(url: &str) -> Result<Self, &'static str> {
+    fn parse(url: &str) -> Result<Self, UrlError> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
         let scheme = &*scheme.to_ascii_lowercase();
         let has_several_servers =
             rest.contains("://") || scheme.ends_with("sentinel") || scheme.ends_with("cluster");
         if has_several_servers {
-            return Err("must be the URL of one server");
+            return Err("must be the URL of one server".into());
         }
 
         let (userinfo, rest) = match rest.rsplit_once('@') {
@@ -141,7 +169,7 @@ impl Node {
             Some(_) | None => ("", rest),
         };
         if userinfo.contains('?') {
-            return Err("is ambiguous; in a password, write %3F for ? and %40 for @");
+            return Err("is ambiguous; in a password, write %3F for ? and %40 for @".into());
         }
         let (mut user, mut password) = userinfo.split_once(':').unwrap_or((userinfo, ""));
 
@@ -150,30 +178,29 @@ impl Node {
         // In other URLs, the path names a socket or a proxy, not a database.
         let has_database =
             |(host, _): &(&str, _)| is_redis || scheme.is_empty() && host.contains(':');
-        let (address, mut database) =
-            rest.split_once('/').filter(has_database).unwrap_or((rest, ""));
+        let (address, path) = rest.split_once('/').filter(has_database).unwrap_or((rest, ""));
 
-        // Work out which database the other Redlatch clients would choose, to reject an ambiguous
-        // URL below. They take the first `db` option, or the path if that option is empty.
-        let first = query.split('&').find_map(|option| option.strip_prefix("db="));
-        let of_others = first.filter(|it| !it.is_empty()).unwrap_or(database);
+        let mut databases = Vec::new();
         for option in query.split('&').filter(|it| !it.is_empty()) {
             match option.split_once('=') {
-                Some(("db", value)) => database = value,
+                Some(option @ ("db", _)) => databases.push(option),
                 Some(("user", value)) => user = value,
                 Some(("pass", value)) => password = value,
-                _ => return Err("has an unknown option; there are db, user and pass"),
+                _ => return Err("has an unknown option; there are db, user and pass".into()),
             }
         }
 
         if !is_address(address) {
-            return Err("has no address, or an invalid one; write redis://USER:PASSWORD@HOST:PORT");
+            return Err(
+                "has no address, or an invalid one; write redis://USER:PASSWORD@HOST:PORT".into()
+            );
         }
 
-        let database = number_of(database)?;
-        if number_of(of_others).is_ok_and(|it| it != database) {
-            return Err("names two databases; write only the one in which your locks are");
-        }
+        let database = database_of(path, &databases).map_err(|_| NO_DATABASE)?;
+        // Count an empty `db` as 0, which is how endpoints before 0.1.6 read it.
+        let databases =
+            databases.iter().map(|&(key, it)| (key, if it.is_empty() { "0" } else { it }));
+        TwoDatabases::check(database, path, databases).map_err(UrlError::TwoDatabases)?;
 
         let lacks_port = is_redis && (address.ends_with(']') || !address.contains(':'));
         Ok(Self {
@@ -258,23 +285,18 @@ fn normalized(address: &str) -> Result<String, &'static str> {
     Ok(format!("[{ip}]:{port}"))
 }
 
-/// Returns the URL's database. A number in the query overrides a number in the path.
+/// Returns the database in the query, or else in the path.
 fn database_of(path: &str, query: &[(&str, &str)]) -> Result<u32, &'static str> {
-    let number = |text| number_of(text).map_err(|_| "the database must be a number");
+    let number = |text: &str| text.parse().map_err(|_| "the database must be a number");
     let parameter = |name| query.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
 
-    let in_path = number(path.trim_matches('/'))?;
+    let in_path = Some(path.trim_matches('/')).filter(|it| !it.is_empty()).map_or(Ok(0), number)?;
     let in_query = parameter("db").or_else(|| parameter("database"));
     in_query.filter(|it| !it.is_empty()).map_or(Ok(in_path), number)
 }
 
 fn split(text: &str, separator: char) -> (&str, &str) {
     text.split_once(separator).unwrap_or((text, ""))
-}
-
-fn number_of(database: &str) -> Result<u32, &'static str> {
-    let digits = if database.is_empty() { "0" } else { database };
-    digits.parse().map_err(|_| "has a database that is not a number")
 }
 
 /// Returns `true` if `scheme` requires TLS. An unknown scheme may be another client's name for TLS,
@@ -322,7 +344,7 @@ mod tests {
             let is_tcp = !url.contains("unix:") && !url.contains("+sentinel:");
             let refusal = if is_tcp { expected.strip_prefix("! ") } else { Some("must begin") };
             if let Some(words) = refusal {
-                assert!(Server::parse(url).expect_err(url).contains(words), "{url}");
+                assert!(Server::parse(url).expect_err(url).to_string().contains(words), "{url}");
                 continue;
             }
 
@@ -347,10 +369,21 @@ mod tests {
                 Ok(node) => {
                     assert_eq!(node.name()[node.address.len()..], listed[name.len()..], "{url}");
                 }
-                Err(why) if why.contains("two databases") => ambiguous.push(url),
+                Err(UrlError::TwoDatabases(_)) => ambiguous.push(url),
                 Err(_) => {}
             }
         }
-        assert_eq!(ambiguous, ["redis://a/1?db=", "redis://a?db=1&db=2", "redis://a/1?db=&db=2"]);
+        assert_eq!(ambiguous, ["redis://a/1?db="]);
+    }
+
+    #[test]
+    fn an_endpoint_refuses_two_databases_as_the_table_says() {
+        let rows = TABLE.lines().filter_map(|row| row.split_once(" | ! "));
+        let is_for_endpoints = |url: &str| !url.contains("database=") && !url.contains("+sentinel");
+
+        for (url, words) in rows.filter(|(url, it)| it.contains("0.1.10") && is_for_endpoints(url))
+        {
+            assert!(Node::parse(url).expect_err(url).to_string().contains(words), "{url}");
+        }
     }
 }

@@ -146,7 +146,7 @@ test("each kind of address locks in its database, and excludes a client with ior
     const other = new Redlatch([ioredis(server.connect({ db: 2 }))], { acceptOtherNodes: true });
     for (const [address, options] of [
         [`${url(server, "me:s@sam%2Fé@")}/2`],
-        [`rediss://localhost:${tlsPort}/1?db=2`, { tls }],
+        [`rediss://localhost:${tlsPort}?db=2`, { tls }],
         [`rediss://127.0.0.1:${tlsPort}/2#insecure`],
         [`redis+unix://${files}/socket?user=me&pass=s@sam/é&db=2`],
     ]) {

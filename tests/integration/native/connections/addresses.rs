@@ -18,7 +18,7 @@ async fn the_database_may_stand_in_the_path_or_in_the_query() {
     let guard =
         new_client([format!("{url}/2")]).acquire("job", patient()).await.expect("a free lock");
     for same in
-        ["/2/", "?db=2", "/?db=2", "/1?db=2", "?database=2", "?timeout=5&db=2", "?db=2#primary"]
+        ["/2/", "?db=2", "/?db=2", "/2?db=2", "?database=2", "?timeout=5&db=2", "?db=2#primary"]
     {
         let error = new_client([format!("{url}{same}")]).try_acquire("job", patient()).await;
         assert!(matches!(error, Err(Error::Contended { .. })), "{same}: {error:?}");
@@ -51,6 +51,7 @@ fn an_address_that_does_not_work_is_answered_by_what_to_write() {
         ("redis://localhost/main", "must be a number"),
         ("redis://localhost?db=main", "must be a number"),
         ("redis://localhost?db=-1", "must be a number"),
+        ("redis+cluster://localhost/1?db=2", "used database 2"),
     ];
     for (url, expected) in table {
         let error = client_builder().node(url).build().expect_err(url);

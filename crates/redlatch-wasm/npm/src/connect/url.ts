@@ -294,14 +294,24 @@ function withDots(host: string): string {
     return `::ffff:${numbers.flatMap((number) => [number >> 8, number & 255]).join(".")}`;
 }
 
-/** Returns the database number. A number in the query overrides the number in the path. */
-function databaseOf(parts: Parts, inPath: string): number {
+/** Returns the database number, which the path or the query may name. */
+function databaseOf(parts: Parts, path: string): number {
+    const inPath = path.replace(/^\/+/, "");
     const inQuery = parameter(parts, "db") ?? parameter(parts, "database") ?? "";
-    const numbers = [inQuery, inPath.replace(/^\/+/, "")].filter(Boolean);
-    if (!numbers.every((number) => /^\+?\d{1,15}$/.test(number))) {
+    const isNumber = (text: string): boolean => /^\+?\d{1,15}$/.test(text);
+    if (![inQuery, inPath].filter(Boolean).every(isNumber)) {
         throw new Error("the database must be a number");
     }
-    return Number(numbers[0] ?? 0);
+
+    const database = Number(inQuery || inPath);
+    const parameters = parts.query.filter(([key]) => key === "db" || key === "database");
+    const named = [inPath, ...parameters.map(([, value]) => value)].filter(Boolean);
+    if (!named.every((text) => isNumber(text) && Number(text) === database)) {
+        throw new Error(
+            `it names two databases; Redlatch 0.1.10 used database ${database}, so keep only that one, because another would move your locks`,
+        );
+    }
+    return database;
 }
 
 function unusedOf({ query, fragment, isTls }: Parts, used: readonly string[]): string[] {

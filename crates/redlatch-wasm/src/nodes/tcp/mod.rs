@@ -9,7 +9,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use redlatch_core::embed::node::Server;
+use redlatch_core::embed::node::{Server, UrlError};
 use redlatch_types::{Error, InvalidInput};
 use wasm_bindgen::JsValue;
 
@@ -53,7 +53,10 @@ impl Tcp {
     /// # Errors
     /// [`Error::Invalid`] unless this is the address of one server on TCP.
     pub fn new(url: impl AsRef<str>) -> Result<Self, Error> {
-        let server = Server::parse(url.as_ref()).map_err(InvalidInput::Options)?;
+        let server = Server::parse(url.as_ref()).map_err(|error| match error {
+            UrlError::Invalid(reason) => InvalidInput::Options(reason),
+            UrlError::TwoDatabases(error) => InvalidInput::TwoDatabases { keep: error.used },
+        })?;
         Ok(Self { server: Rc::new(server), binding: None, previous: Rc::default() })
     }
 
