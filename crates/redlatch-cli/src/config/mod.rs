@@ -58,6 +58,24 @@ pub(crate) struct Settings {
 impl Settings {
     /// Reads the configuration file, and applies the environment and the common flags on top.
     pub(crate) fn load(common: &CommonFlags) -> Result<Self, Failure> {
+        let settings = Self::read(common)?;
+        if let Some(conflict) = settings.prefix_conflict(&common.nodes) {
+            Log::new(&common.verbosity).warn(conflict);
+        }
+        Ok(settings)
+    }
+
+    /// Like [`load`](Self::load), for the subcommands that acquire a lock. Fails if the key prefix
+    /// is in doubt, because a lock with the wrong prefix excludes nobody.
+    pub(crate) fn load_to_acquire(common: &CommonFlags) -> Result<Self, Failure> {
+        let settings = Self::read(common)?;
+        match settings.prefix_conflict(&common.nodes) {
+            Some(conflict) => Err(Failure::usage(conflict)),
+            None => Ok(settings),
+        }
+    }
+
+    fn read(common: &CommonFlags) -> Result<Self, Failure> {
         let flags = &common.nodes;
         let log = Log::new(&common.verbosity);
 
@@ -67,18 +85,24 @@ impl Settings {
         };
         let settings = Self::merge(flags, file)?;
         log.info(settings.origin());
-
-        // Warn about `REDLATCH_KEY_PREFIX`, which users may expect to work, but which redlatch
-        // ignores. We cannot start to honor it: deployments that already set it would switch to
-        // different keys when they upgrade.
-        let prefix = settings.key_prefix.as_deref().unwrap_or_default();
-        if non_empty_env("REDLATCH_KEY_PREFIX").is_some_and(|value| value != prefix) {
-            log.warn(format_args!(
-                "REDLATCH_KEY_PREFIX has no effect, so the key prefix is {prefix:?}. Set it with \
-                 --key-prefix or in the file of settings, to that of the lock's other clients"
-            ));
-        }
         Ok(settings)
+    }
+
+    /// Returns a message if `REDLATCH_KEY_PREFIX` contradicts the key prefix, and no flag decides.
+    ///
+    /// Users may expect that variable to work. We cannot start to honor it: deployments that
+    /// already set it would switch to different keys when they upgrade.
+    fn prefix_conflict(&self, flags: &NodeFlags) -> Option<String> {
+        let prefix = self.key_prefix.as_deref().unwrap_or_default();
+        let variable = non_empty_env("REDLATCH_KEY_PREFIX")?;
+
+        (flags.key_prefix.is_none() && variable != prefix).then(|| {
+            format!(
+                "REDLATCH_KEY_PREFIX is {variable:?}, but has no effect: Redlatch 0.1.10 used the \
+                 key prefix {prefix:?} here. Keep that prefix, because another would move your \
+                 locks: unset the variable, or pass --key-prefix={prefix:?}"
+            )
+        })
     }
 
     /// Describes the configuration file and the key prefix in use, for messages. The prefix is

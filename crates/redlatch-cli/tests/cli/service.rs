@@ -282,8 +282,25 @@ fn an_operator_learns_which_settings_are_used() {
     assert_eq!([&report["config"], &report["key_prefix"]], ["/dev/null", "a:"]);
 
     let guess = [("REDLATCH_KEY_PREFIX", "a:")];
-    with("status job", &guess).assert_stderr_contains(r#"has no effect, so the key prefix is """#);
-    assert_eq!(with("status --key-prefix=a: job", &guess).stderr, "");
+    let advice = r#"used the key prefix "" here. Keep that prefix"#;
+    with("status job", &guess).with_code(0).assert_stderr_contains(advice);
+    for args in [
+        "run job -- echo ran",
+        "run --once=1h job -- echo ran",
+        "lead -q job -- echo ran",
+        "acquire job",
+    ] {
+        assert_eq!(with(args, &guess).with_code(64).assert_stderr_contains(advice).stdout, "");
+    }
+
+    let file = cluster[0].directory().join("prefix.toml");
+    std::fs::write(&file, "key_prefix = 'a:'").unwrap();
+    let from_file = format!("--config={}", file.display());
+    for flag in ["--key-prefix=", "--key-prefix=a:", "--key-prefix=b:", &from_file] {
+        assert_eq!(with(&format!("run {flag} job -- true"), &guess).with_code(0).stderr, "");
+    }
+    let other = with(&format!("acquire {from_file} job"), &[("REDLATCH_KEY_PREFIX", "b:")]);
+    other.with_code(64).assert_stderr_contains(r#"used the key prefix "a:""#);
 
     // Use a symlink loop as the configuration folder: not even root can search it.
     let folder = cluster[0].directory().join("loop");
