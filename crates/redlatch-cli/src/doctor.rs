@@ -60,7 +60,9 @@ struct Diagnostic<'a> {
 
 /// Checks the nodes.
 pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.common)?.with_ttl(args.ttl);
+    let mut settings = Settings::load(&args.common)?.with_ttl(args.ttl);
+    // The report has this warning.
+    settings.eviction_log = None;
     let report = settings.connect().await?.check_health(settings.options()).await?;
     let diagnostics = diagnostics(&report, settings.is_local());
 

@@ -8,10 +8,11 @@ mod file;
 use std::env;
 use std::ffi::OsString;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use redlatch::{Builder, Options, Problem, Redlatch};
+use redlatch::{Builder, Diagnostic, Options, Problem, Redlatch};
 
 use self::address::{NodeAddress, is_local, nodes_from_environment};
 use self::file::{find_config_file, parse_file};
@@ -51,6 +52,8 @@ pub(crate) struct Settings {
     no_fence: bool,
     /// Whether to take a shared lock. Only `--shared` sets this; the file has no such key.
     pub(crate) is_shared: bool,
+    /// Where to warn of a node that may evict keys, or `None` for no such warning.
+    pub(crate) eviction_log: Option<Log>,
     /// The configuration file that was read, or `None` if there is none.
     pub(crate) path: Option<PathBuf>,
 }
@@ -85,7 +88,10 @@ impl Settings {
         };
         let settings = Self::merge(flags, file)?;
         log.info(settings.origin());
-        Ok(settings)
+
+        // Cron mails any output, and would repeat this warning for each run.
+        let is_watched = log == Log::Verbose || io::stderr().is_terminal();
+        Ok(Self { eviction_log: is_watched.then_some(log), ..settings })
     }
 
     /// Returns a message if `REDLATCH_KEY_PREFIX` contradicts the key prefix, and no flag decides.
@@ -184,7 +190,7 @@ impl Settings {
     /// If the node timeout exceeds the default connect timeout, this also waits for the
     /// connections, for at most the node timeout.
     pub(crate) async fn connect(&self) -> Result<Redlatch, Failure> {
-        let redlatch = self.builder().build()?;
+        let redlatch = self.builder(None).build()?;
         if let Some(timeout) = self.long_node_timeout() {
             redlatch.connect_within(timeout).await;
         }
@@ -199,26 +205,19 @@ impl Settings {
 
     /// Creates a client for the subcommands that acquire a lock.
     ///
-    /// It warns about unused parts of node addresses, and about other clients with a different node
-    /// list or permit count. Other problems are left to `doctor`.
+    /// It warns about unused parts of node addresses, about a lock that is held for long, and about
+    /// other clients with a different node list or permit count.
     pub(crate) fn client_with_warnings(&self, log: Log) -> Result<Redlatch, Failure> {
-        let builder = self.builder().on_diagnostic(move |diagnostic| {
-            if matches!(
-                diagnostic.problem,
-                Problem::UnusedAddressParts { .. }
-                    | Problem::OtherNodes { .. }
-                    | Problem::OtherPermits { .. }
-                    | Problem::LongHold { .. }
-            ) {
-                log.warn(diagnostic);
-            }
-        });
-        builder.build().map_err(Failure::from)
+        self.builder(Some(log)).build().map_err(Failure::from)
     }
 
-    /// Translates the settings for the library's client builder.
-    fn builder(&self) -> Builder {
-        let mut builder = Redlatch::builder().first_wait(WAIT_FOR_ALL_NODES);
+    /// Translates the settings for the library's client builder. `settings_log` gets the warnings
+    /// of [`Self::client_with_warnings`].
+    fn builder(&self, settings_log: Option<Log>) -> Builder {
+        let eviction_log = self.eviction_log;
+        let mut builder = Redlatch::builder()
+            .first_wait(WAIT_FOR_ALL_NODES)
+            .on_diagnostic(move |it| warn_of(it, eviction_log, settings_log));
         for NodeAddress { name, url } in &self.nodes {
             builder = match name {
                 Some(name) => builder.named_node(name.as_str(), url),
@@ -283,6 +282,24 @@ impl Settings {
     /// Returns `true` if all node addresses are on this machine.
     pub(crate) fn is_local(&self) -> bool {
         self.nodes.iter().all(|node| is_local(&node.url))
+    }
+}
+
+/// Writes a diagnostic to the log for its kind. Other problems are left to `doctor`.
+fn warn_of(diagnostic: &Diagnostic, eviction_log: Option<Log>, settings_log: Option<Log>) {
+    match (&diagnostic.problem, eviction_log, settings_log) {
+        (Problem::Evicts { .. }, Some(log), _) => {
+            log.warn(format_args!("{diagnostic}; {}", diagnostic.problem.hint()));
+        }
+        (
+            Problem::UnusedAddressParts { .. }
+            | Problem::OtherNodes { .. }
+            | Problem::OtherPermits { .. }
+            | Problem::LongHold { .. },
+            _,
+            Some(log),
+        ) => log.warn(diagnostic),
+        _ => {}
     }
 }
 

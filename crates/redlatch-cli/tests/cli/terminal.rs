@@ -1,7 +1,7 @@
 //! `run` at a terminal. Each test opens a pseudo-terminal.
 
 use std::fs::{File, OpenOptions};
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
@@ -9,7 +9,7 @@ use redlatch_tests::{Cluster, unique_resource};
 use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::support::{REDLATCH, Running, bare, is_free, start};
+use crate::support::{REDLATCH, Running, bare, is_free, run, start};
 
 /// Starts `redlatch run` in the foreground of a terminal. Its standard output is a pipe.
 fn start_at_terminal(cluster: &Cluster, resource: &str, script: &str) -> (Running, File) {
@@ -218,4 +218,31 @@ while got := sigtimedwait(wanted, 60):
             .take_while(|line| line != "SIGUSR1")
             .collect()
     }
+}
+
+#[test]
+fn a_node_that_may_evict_is_named_once_except_under_cron() {
+    let cluster = Cluster::start(1);
+    cluster[0].command(&["CONFIG", "SET", "maxmemory", "100mb"]);
+    cluster[0].command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+
+    for (args, warnings) in [
+        ("run job -- true", 0),
+        ("status job", 0),
+        ("doctor -v", 0),
+        ("lead -q job -- true", 0),
+        ("lead job -- true", 1),
+        ("run -v job -- true", 1),
+        ("status -v job", 1),
+        ("acquire -v other", 1),
+    ] {
+        let stderr = run(&cluster.urls(), args.split(' ')).stderr;
+        assert_eq!(stderr.matches("may evict").count(), warnings, "{args}: {stderr}");
+    }
+
+    let script = r#"echo started; exec "$0" run job -- true 2>/dev/tty"#;
+    let (running, screen) = start_program(&cluster, "sh", &["-c", script, REDLATCH]);
+    running.end().with_code(0);
+    let mut lines = BufReader::new(screen).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("may evict") && line.contains("noeviction")));
 }
