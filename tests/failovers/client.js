@@ -10,7 +10,7 @@ const { Cluster, Redis } = require("ioredis");
 const { Redlatch, ioredis } = require("redlatch");
 const { connect } = require("redlatch/connect");
 
-const { url, passwordFile, documented, listener, place, seeds, login, held, ttl, restartGuard } = JSON.parse(process.argv[2]);
+const { url, passwordFile, documented, place, seeds, login, held, ttl, restartGuard } = JSON.parse(process.argv[2]);
 const credentials = () => ({ password: readFileSync(passwordFile, "utf8") });
 const redlatch = url ? await connect(url, { credentials, restartGuard }) : withIoredis();
 
@@ -20,7 +20,6 @@ function withIoredis() {
         ? new Cluster(seeds, { ...options, redisOptions: { ...options.redisOptions, ...login } })
         : new Redis({ ...options, ...place, ...login });
     redis.on("error", () => {});
-    if (listener) runInThisContext(`(redis) => ${listener}`)(redis);
     return new Redlatch([ioredis(redis)], { restartGuard });
 }
 

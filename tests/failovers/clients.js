@@ -35,8 +35,6 @@ export const clients = {
 /** Whether a client can take part in this row. */
 export function takesPart(kind, topology, event) {
     if (kind === "connect") return !topology.url().includes("+cluster");
-    // It believes the first sentinel that answers, as the manual says.
-    if (kind === "ioredis" && event === "a cut of the network") return false;
     // The command and ioredis have no provider of passwords.
     return !event.includes("password") || kind.endsWith("Rust");
 }

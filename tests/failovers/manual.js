@@ -30,8 +30,3 @@ function rulesOf(rows) {
 export function ioredisOptions(topology) {
     return spans("node-services.md", topology)[0];
 }
-
-/** Returns the statement that reopens the client `redis`, as source code. */
-export function ioredisListener() {
-    return read("node-services.md").match(/`(redis\.on\("end"[^`]+)`/)?.[1] ?? assert.fail("node-services.md has no listener for `end`");
-}

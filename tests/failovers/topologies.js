@@ -9,7 +9,7 @@ import { Relay } from "../kit/network.js";
 import { CLI } from "../kit/paths.js";
 import { port } from "../kit/ports.js";
 import { folder, run, stop, until } from "../kit/processes.js";
-import { ioredisListener, ioredisOptions, rights, sentinelRights } from "./manual.js";
+import { ioredisOptions, rights, sentinelRights } from "./manual.js";
 import { cut } from "./network.js";
 
 const HOST = "127.0.0.1";
@@ -115,7 +115,7 @@ export class Sentinel extends Topology {
     }
 
     ioredis() {
-        return { documented: ioredisOptions("Sentinel"), listener: ioredisListener(), place: { sentinels: addresses(this.sentinels), name: "main" } };
+        return { documented: ioredisOptions("Sentinel"), place: { sentinels: addresses(this.sentinels), name: "main" } };
     }
 
     async "a crash"() {
@@ -165,8 +165,6 @@ export class Sentinel extends Topology {
         await untilAllLock();
         await Promise.all(this.sentinels.map((sentinel) => sentinel.launch()));
         await this.#untilReady();
-        // ioredis misses a failover that is announced before it has subscribed again.
-        await until("ioredis listens", async () => / sub=1 .* user=default /.test(await this.#send(this.sentinels[0], "CLIENT", "LIST")), 30_000);
         await this["a planned failover"]();
     }
 

@@ -1,6 +1,6 @@
 //! Decides which primary to follow if sentinels disagree.
 //!
-//! `connect/primary.ts` of the npm package has the same rule, and `tests/sentinels.txt` tests both.
+//! `nodes/primary.ts` of the npm package has the same rule, and `tests/sentinels.txt` tests both.
 
 pub(crate) type HostAndPort = (String, u16);
 

@@ -5,10 +5,10 @@
 import { ignore, onAbort } from "../base/abort.js";
 import type { Timer } from "../base/clock.js";
 import { NodeError } from "../base/error.js";
+import { type SentinelReply, type Replies, agreedOn, choose } from "../nodes/primary.js";
 import { AuthError, type OnStep, explained } from "./advice.js";
 import { type Connection, openAt } from "./connection.js";
 import type { Settings } from "./open.js";
-import { type SentinelReply, type Replies, agreedOn, choose } from "./primary.js";
 import { Sentinel } from "./sentinel.js";
 import { inBackground } from "./ticks.js";
 import type { Auth, Place } from "./url.js";

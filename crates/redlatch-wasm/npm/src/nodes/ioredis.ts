@@ -54,6 +54,11 @@ interface Options {
  * - After 30 s without traffic, the node's commands get no reply for 2 s. The client does not
  *   reconnect while commands of the application are pending.
  *
+ * With Sentinel, the node also makes the client reconnect when the sentinels name a new primary.
+ * To notice that, it polls each sentinel every second and subscribes to its announcements, over two
+ * connections that end with the client's. It makes no client reconnect whose `retryStrategy`
+ * forbids that.
+ *
  * After a reconnect, ioredis 4 and 5 take a moment to repeat a `select()`. Meanwhile, the node
  * counts as unreachable.
  */
@@ -164,7 +169,7 @@ function senderOf(client: any): Send {
                 return afterReplay((args) => call(client, args), command, isRelease, reply);
             },
             (error) => {
-                if (isOfReplica(error)) reconnect.leaveReplica();
+                if (isOfReplica(error)) reconnect.leaveServer();
 
                 const hasReconnected = stream && stream !== client.stream;
                 if (hasReconnected) throw sendError(error, true);

@@ -1,8 +1,9 @@
 // Makes an ioredis client reconnect sooner than it would by itself, if its connection is dead or
-// leads to a replica. The application may share the client, and a reconnect ends its `WATCH` and
-// replays its pending commands. So this reconnects only if the server replies as a replica, or if a
-// long-idle connection leaves our commands without a reply.
+// leads to a former primary. The application may share the client, and a reconnect ends its `WATCH`
+// and replays its pending commands. So this reconnects only if the server replies as a replica, if
+// sentinels have replaced it, or if a long-idle connection leaves our commands without a reply.
 import { sleep } from "../base/clock.js";
+import { followSentinels } from "./failover.js";
 
 /**
  * A connection is suspect only after it has been idle for this long. Load balancers and NAT
@@ -41,6 +42,13 @@ export class Reconnect {
             this.#listen();
             this.#reset(true);
         });
+
+        followSentinels(client, () => {
+            // Don't wait for `MIN_INTERVAL_MS`: until the client leaves, a lock can have two
+            // holders.
+            this.#allowedAt = -Infinity;
+            return this.leaveServer();
+        });
     }
 
     /**
@@ -59,13 +67,16 @@ export class Reconnect {
         this.#sent.add(command[1]);
     }
 
-    /** Disconnects from a server that has replied as a replica. */
-    leaveReplica(): void {
+    /** Disconnects from a server that is not the primary. Returns `false` if it may not. */
+    leaveServer(): boolean {
+        if (!this.#tryBegin()) return false;
+
         // `disconnect(true)` makes ioredis 4.31 to 6.2 reconnect afterwards (`Redis.js` of 5.11).
         // These versions only half-close the socket at first (`connectors/AbstractConnector.js`),
         // so pending commands get their replies. With `stream.destroy()` instead, ioredis would
         // replay those commands.
-        if (this.#tryBegin()) this.#client.disconnect(true);
+        this.#client.disconnect(true);
+        return true;
     }
 
     /**

@@ -1,11 +1,10 @@
 // Decides which primary to follow if sentinels disagree.
 //
 // `node/primary.rs` of the Rust driver has the same rule, and `tests/sentinels.txt` tests both.
-import type { Place } from "./url.js";
 
 /** A sentinel's view of the primary. */
 export interface SentinelReply {
-    readonly place: Place;
+    readonly place: { readonly host: string; readonly port: number };
     /** `place` as a string. */
     readonly name: string;
     /**
