@@ -24,7 +24,7 @@ export function unwatchTimer(lock: Hold): void {
     timers.delete(lock);
 }
 
-/** Checks a few timers, and frees the locks whose timers are long overdue. */
+/** Checks a few timers, and frees the locks that were dropped or are long overdue. */
 export function forgetAbandoned(): void {
     let checksLeft = MAX_CHECKS;
     for (const [lock, due] of timers) {
@@ -38,7 +38,7 @@ export function forgetAbandoned(): void {
         // If the lock is held, wait for its ttl on top of `maxOverdue`, because a later request may
         // still extend or release it.
         const mayBeInUse = Date.now() - due < maxOverdue + (lock.isHeld ? lock.longestTtl : 0);
-        if (mayBeInUse) timers.set(lock, due);
+        if (mayBeInUse && !lock.isDropped) timers.set(lock, due);
         else lock.forget();
     }
 }

@@ -3,13 +3,20 @@ import { ignore } from "../base/abort.js";
 import { ASK_TIMEOUT } from "../base/constants.js";
 import { InvalidRequestError, type LostError, traced } from "../base/error.js";
 import type { LockOptions } from "../base/options.js";
+import { anchorOf } from "./dropped.js";
 import type { Hold } from "./hold.js";
 
-/** A lock that this client holds until it is released or lost. */
+/**
+ * A lock that this client holds until it is released or lost.
+ *
+ * You may leave a lock that is not renewed to expire. Once your program cannot reach it, the client
+ * frees its memory, and its keys stay on the nodes.
+ */
 export class Lock {
     /** The names of the locked resources, without the key prefix of the client. */
     readonly resources: readonly string[];
     readonly #hold: Hold;
+    readonly #anchor: object | undefined;
     readonly #timeout: number;
     #lost: Promise<LostError> | undefined;
 
@@ -17,6 +24,7 @@ export class Lock {
     constructor(resources: readonly string[], hold: Hold, options: LockOptions) {
         this.resources = resources;
         this.#hold = hold;
+        this.#anchor = anchorOf(hold);
         this.#timeout = options.nodeTimeout ?? ASK_TIMEOUT;
     }
 
@@ -112,7 +120,10 @@ export class Lock {
      * ```
      */
     check(): Promise<number> {
-        return traced(this.#hold.check(this.resources, this.#timeout));
+        // Keep the anchor reachable meanwhile: this call may be the application's last use of the
+        // lock, and a lock that was freed would look released.
+        const remaining = this.#hold.check(this.resources, this.#timeout);
+        return traced(remaining.finally(() => this.#anchor));
     }
 
     /**
