@@ -26,10 +26,14 @@ mod supervisor;
 mod usage;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use crate::args::{Command, Verbosity};
 use crate::exit::{Exit, Failure};
 use crate::output::Log;
+
+/// How long the CLI waits at its end for warnings that other threads are still writing.
+const MAX_DIAGNOSTICS_WAIT: Duration = Duration::from_millis(250);
 
 fn main() -> ExitCode {
     // Check first whether this process is a helper: redlatch starts copies of itself to launch and
@@ -97,10 +101,14 @@ fn block_on(task: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, F
 
     let result = runtime.block_on(task);
 
-    // Shut the runtime down without waiting for its tasks. tokio resolves host names in
-    // `spawn_blocking`, and dropping the runtime waits for such tasks, so a hung DNS lookup would
-    // keep the CLI from exiting. See `Runtime::shutdown_background` in tokio 1.54.
-    runtime.shutdown_background();
+    // The client reports diagnostics in `spawn_blocking`, and a shutdown drops the tasks that have
+    // not started. They start in order, so all of them have started once this one has run.
+    drop(runtime.block_on(runtime.spawn_blocking(|| ())));
+
+    // Wait only briefly for those tasks. tokio also resolves host names in `spawn_blocking`, so a
+    // hung DNS lookup would keep the CLI from exiting. See `Runtime::shutdown_timeout` in tokio
+    // 1.54.
+    runtime.shutdown_timeout(MAX_DIAGNOSTICS_WAIT);
     result
 }
 

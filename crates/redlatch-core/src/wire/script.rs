@@ -44,7 +44,7 @@ macro_rules! script {
 //   the subscribers of one server (`pubsub.c` of Redis 7.0.15).
 
 /// Takes the key for a token and raises its fence number.
-pub const ACQUIRE: Script = script!("acquire.lua", "cbb848627bbcda7f7d3a93d008ebb0b50b98a27f");
+pub const ACQUIRE: Script = script!("acquire.lua", "da6676267ed58264369303dddcac1242e5e0de86");
 /// Raises the fence number of a key that holds a token.
 pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de94df80");
 /// Extends the expiry of a key that holds a token.
@@ -63,7 +63,7 @@ pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b10
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
-    script!("acquire_several.lua", "a40e203451916f349fd49d6bfd357c21c2881326");
+    script!("acquire_several.lua", "84a1ea1b6bcfd82328207f4d6e52031404d8d080");
 /// [`SEAL`] for several keys.
 pub const SEAL_SEVERAL: Script =
     script!("seal_several.lua", "16003061287fc54ca798b6a96b5003895d13d881");
@@ -101,7 +101,7 @@ pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "e3e3cbbc1552e0f7b166a0304f396de47602318b");
 
 /// Reads the node lists that clients have registered, and registers one: see [`crate::lists`].
-pub const LISTS: Script = script!("lists.lua", "28438f620c0a9d4d487f5f004afe9c807852a8ef");
+pub const LISTS: Script = script!("lists.lua", "18237212ffa2538435fe82e5a592f229da9918d8");
 
 /// The scripts that clients need, with their names. [`BATCH`] is optional, so it stays out of this
 /// table, and out of the bundles of edge workers.

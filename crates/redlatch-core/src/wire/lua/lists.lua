@@ -20,8 +20,8 @@
 --@ MAX_KEEP_MS     90000000  a day and an hour
 --@ FIRST_KEEP_MS   3900000  how long a list of commit 45a02a2 counts
 --
--- Returns the id of the server, and the settings as they were, with only the lists that still
--- count.
+-- Returns the id of the server, its policy if it may evict keys, and the settings as they were,
+-- with only the lists that still count.
 
 local old = redis.call('GET', SETTINGS) or ''
 local now = redis.call('TIME')[1] * 1000
@@ -46,8 +46,12 @@ if not server then
   server = string.match(old, ' seen=(' .. RANDOM .. '%d+)') or RANDOM .. INDEX
   new = string.gsub(new, ' seen=%S*', '') .. ' seen=' .. server
 end
-local answer = string.format('server=%s now=%d %s guard=%s%s',
-  server, now, head, field('restart_guard_ms') or '', table.concat(lists))
+-- A client that shares its connection cannot send INFO itself, which makes some proxies close it.
+local memory = tostring(redis.pcall('INFO', 'memory'))
+local policy = string.find(memory, '%smaxmemory:[1-9]') and string.match(memory, 'maxmemory_policy:(%S+)')
+local evicts = policy and policy ~= 'noeviction' and ' evicts=' .. policy or ''
+local answer = string.format('server=%s%s now=%d %s guard=%s%s',
+  server, evicts, now, head, field('restart_guard_ms') or '', table.concat(lists))
 local ids = {unpack(ARGV, 10)}
 local is_partial = #ids < (COUNT or 0) + 0
 table.sort(ids)

@@ -1,8 +1,10 @@
 // Registers the client's node list for `redlatch doctor`, and detects a server that is listed
-// twice. The core's module `lists` decides when to register, and compares the servers' ids.
+// twice or may evict keys. The core's module `lists` decides when to register, and compares the
+// servers' ids.
 import { keepProcess, wakeAfter } from "../base/clock.js";
 import { LISTS_GRACE, LISTS_TIMEOUT, SETTINGS_KEY } from "../base/constants.js";
 import { InvalidRequestError } from "../base/error.js";
+import { warnOnce } from "../base/events.js";
 import type { Reply } from "../base/node.js";
 import { encode, encodeAll, textOf } from "../base/text.js";
 import { withOutput } from "../base/wasm.js";
@@ -138,6 +140,7 @@ function queryEach(
                     .then(textOf)
                     .catch(() => "");
             replies[index] = await reply;
+            warnOfEviction(node.name, replies[index]);
 
             pending -= 1;
             if (pending === 0) return end();
@@ -147,4 +150,13 @@ function queryEach(
             for (const timer of timers) keepProcess(timer, !isInUse);
         });
     });
+}
+
+function warnOfEviction(node: string, reply = ""): void {
+    const [, policy] = / evicts=([\w-]{1,40})/.exec(reply) ?? [];
+    if (!policy) return;
+
+    warnOnce(
+        `redlatch: ${node} may evict locks and fence numbers when its memory is full (maxmemory-policy ${policy}); set \`maxmemory-policy noeviction\`, and use a separate server for locks`,
+    );
 }

@@ -4,4 +4,4 @@
 --
 -- It shares no variable with the including file.
 
-local _ = 'f6eb2ebb'
+local _ = 'f401d043'
