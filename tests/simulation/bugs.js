@@ -149,8 +149,8 @@ export const bugs = [
         finding: "NoQuorumError",
         plant: ({ Semaphore }) => ({
             Semaphore: class extends Semaphore {
-                acquire = (ttl, options) =>
-                    super.acquire(ttl, { ...options, wait: 0 }).catch((error) => (isContended(error) ? super.acquire(ttl, options) : Promise.reject(error)));
+                using = (ttl, options, work) =>
+                    super.using(ttl, { ...options, wait: 0 }, work).catch((error) => (isContended(error) ? super.using(ttl, options, work) : Promise.reject(error)));
             },
         }),
         fits: ({ load, call }) => load === "rivals" && call === "semaphore",
@@ -160,8 +160,8 @@ export const bugs = [
         finding: "a waiter is passed over",
         plant: ({ Semaphore }) => ({
             Semaphore: class extends Semaphore {
-                acquire = (ttl, options) =>
-                    super.acquire(ttl, { ...options, wait: 0 }).catch((error) => (isContended(error) ? sleep(200).then(() => this.acquire(ttl, options)) : Promise.reject(error)));
+                using = (ttl, options, work) =>
+                    super.using(ttl, { ...options, wait: 0 }, work).catch((error) => (isContended(error) ? sleep(200).then(() => this.using(ttl, options, work)) : Promise.reject(error)));
             },
         }),
         fits: ({ load, call }) => load === "stream" && call === "semaphore",

@@ -283,7 +283,7 @@ fn an_operator_learns_which_settings_are_used() {
 
     let guess = [("REDLATCH_KEY_PREFIX", "a:")];
     let advice = r#"used the key prefix "" here. Keep that prefix"#;
-    with("status job", &guess).with_code(0).assert_stderr_contains(advice);
+    with("status job", &guess).with_code(1).assert_stderr_contains(advice);
     for args in [
         "run job -- echo ran",
         "run --once=1h job -- echo ran",

@@ -128,17 +128,17 @@ fn scripts_take_their_arguments_in_order() {
         assert_eq!(encoded(names, dialect, &op, Form::Sha1), format!("EVALSHA {expected}"));
         assert_eq!(encoded(names, dialect, &op, Form::Text), format!("EVAL {expected}"));
     };
-    let (hour, day) = (60 * 60 * 1000, 24 * 60 * 60 * 1000);
-    let (in_an_hour, in_a_day) = (1_700_000_000_000_u64 + hour, 1_700_000_000_000_u64 + day);
+    let (usual_ms, day) = (5 * 60 * 1000, 24 * 60 * 60 * 1000);
+    let (usual_end, in_a_day) = (1_700_000_000_000_u64 + usual_ms, 1_700_000_000_000_u64 + day);
     let (usual, proposal) = (Dialect::SCRIPTS, "1700000000000000");
     let (fence, guard) = ("redlatch:fence:{r}", "redlatch:run_id redlatch:quarantine");
     let fenced_two = "{o}:a {o}:b redlatch:fence:{o}:a redlatch:fence:{o}:b";
 
-    check(one, usual, acquire(), &format!("ACQUIRE 1 r TOKEN 30000 1 0 {hour} 0"));
+    check(one, usual, acquire(), &format!("ACQUIRE 1 r TOKEN 30000 1 0 {usual_ms} 0"));
     check(one, GUARDED, acquire(), &format!("ACQUIRE 4 r r {guard} TOKEN 30000 1 0 {day} 60000"));
-    let expected = format!("ACQUIRE_SEVERAL 2 {{o}}:a {{o}}:b TOKEN 30000 2 0 {hour} 0");
+    let expected = format!("ACQUIRE_SEVERAL 2 {{o}}:a {{o}}:b TOKEN 30000 2 0 {usual_ms} 0");
     check(two, usual, acquire(), &expected);
-    let expected = format!("ACQUIRE 2 r {fence} TOKEN 30000 1 {proposal} {in_an_hour} 0");
+    let expected = format!("ACQUIRE 2 r {fence} TOKEN 30000 1 {proposal} {usual_end} 0");
     check(one, usual, acquire_fenced(), &expected);
     let expected = format!("ACQUIRE 4 r {fence} {guard} TOKEN 30000 1 {proposal} {in_a_day} 60000");
     check(one, GUARDED, acquire_fenced(), &expected);
@@ -146,7 +146,7 @@ fn scripts_take_their_arguments_in_order() {
         format!("ACQUIRE_SEVERAL 6 {fenced_two} {guard} TOKEN 30000 2 {proposal} {in_a_day} 60000");
     check(two, GUARDED, acquire_fenced(), &expected);
 
-    check(one, usual, seal(), &format!("SEAL 2 r {fence} TOKEN 77 1 {hour}"));
+    check(one, usual, seal(), &format!("SEAL 2 r {fence} TOKEN 77 1 {usual_ms}"));
     check(two, GUARDED, seal(), &format!("SEAL_SEVERAL 4 {fenced_two} TOKEN 77 2 {day}"));
     check(two, usual, extend(), "EXTEND_SEVERAL 2 {o}:a {o}:b TOKEN 30000");
     for dialect in [usual, GUARDED] {
