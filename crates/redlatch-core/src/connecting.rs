@@ -95,7 +95,8 @@ impl fmt::Display for TwoDatabases {
         write!(
             f,
             "names two databases; Redlatch 0.1.10 used database {}, so keep only that one, because \
-             another would move your locks",
+             another would move your locks (unless they come from ioredis or node-redis, which \
+             prefer the path)",
             self.used
         )
     }

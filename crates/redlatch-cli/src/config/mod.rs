@@ -105,8 +105,9 @@ impl Settings {
         (flags.key_prefix.is_none() && variable != prefix).then(|| {
             format!(
                 "REDLATCH_KEY_PREFIX is {variable:?}, but has no effect: Redlatch 0.1.10 used the \
-                 key prefix {prefix:?} here. Keep that prefix, because another would move your \
-                 locks: unset the variable, or pass --key-prefix={prefix:?}"
+                 key prefix {prefix:?} here. If it has held locks, keep that prefix, because \
+                 another would move them: unset the variable, or pass --key-prefix={prefix:?}. In \
+                 a new set-up, pass --key-prefix={variable:?}"
             )
         })
     }

@@ -2,7 +2,7 @@
 //!
 //! Two helper processes ensure that. The *launcher* asks Linux to kill it when redlatch dies, and
 //! then execs the command. The *watchdog* waits for redlatch to die, and then kills the command's
-//! process group, and the daemons that hold the lock after the command has ended.
+//! process group, and the daemons of a service, or for which redlatch is waiting.
 //!
 //! Both helpers have to run our code, and running code between fork and exec requires `unsafe`. So
 //! redlatch re-executes itself, with an `argv[0]` that selects the helper. That needs
@@ -94,18 +94,20 @@ impl Watchdog {
         Pid::from_child(&self.process)
     }
 
-    /// Sets the process groups that the watchdog kills besides the command's.
-    pub(super) fn set_other_groups(&mut self, groups: impl Iterator<Item = Pid>) {
+    /// Sets the process groups that the watchdog kills besides the command's. Returns `true` if
+    /// there are any, and they have changed.
+    pub(super) fn set_other_groups(&mut self, groups: impl Iterator<Item = Pid>) -> bool {
         let groups: BTreeSet<_> = groups.map(|group| format!("{group} ")).collect();
         let line = String::from_iter(groups);
 
-        if line != self.other_groups
-            && let Some(pipe) = &mut self.process.stdin
-        {
-            // Send the line in one write, so that the watchdog never reads half of a number.
-            let _gone = pipe.write_all(format!("{line}\n").as_bytes());
-            self.other_groups = line;
-        }
+        let Some(pipe) = self.process.stdin.as_mut().filter(|_| line != self.other_groups) else {
+            return false;
+        };
+
+        // Send the line in one write, so that the watchdog never reads half of a number.
+        let _gone = pipe.write_all(format!("{line}\n").as_bytes());
+        self.other_groups = line;
+        !self.other_groups.is_empty()
     }
 
     /// Kills the watchdog, and leaves the command's processes alone.

@@ -106,12 +106,12 @@ impl ProcessTree {
         })
     }
 
-    /// Makes the watchdog kill the daemons among `members` too, if redlatch dies.
-    pub(super) fn watch_daemons(&mut self, members: &[Member]) {
+    /// Makes the watchdog kill the daemons among `members` too, if redlatch dies. Returns `true`
+    /// if there are any, and they have changed.
+    pub(super) fn watch_daemons(&mut self, members: &[Member]) -> bool {
         let daemons = members.iter().filter(|member| member.is_daemon);
-        if let Some(watchdog) = &mut self.watchdog {
-            watchdog.set_other_groups(daemons.filter_map(|daemon| daemon.group));
-        }
+        let groups = daemons.filter_map(|daemon| daemon.group);
+        self.watchdog.as_mut().is_some_and(|watchdog| watchdog.set_other_groups(groups))
     }
 
     /// Kills the watchdog, so that the remaining members keep running after redlatch exits.

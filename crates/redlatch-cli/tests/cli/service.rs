@@ -119,7 +119,7 @@ fn lead_with_daemon(cluster: &Cluster, flags: &str) -> Running {
 
 /// Returns the next line that is not from redlatch.
 fn next_output(running: &mut Running) -> String {
-    iter::repeat_with(|| running.line()).find(|it| !it.starts_with("redlatch")).unwrap()
+    iter::repeat_with(|| running.line()).find(|it| !it.starts_with("redlatch")).expect("a line")
 }
 
 #[test]
@@ -165,6 +165,18 @@ fn the_daemon_of_a_leader_does_not_outlive_redlatch() {
     let _input = running.stdin();
 
     // The daemon keeps the standard output open, so `end` returns only if it is killed.
+    running.signal(Signal::KILL);
+    running.end().with_code(137);
+}
+
+#[test]
+fn nor_does_the_daemon_of_a_leader_whose_command_still_runs() {
+    let cluster = Cluster::start(1);
+    let script = "exec 3<&0; setsid sh -c 'echo started; cat <&3' & wait";
+    let mut running = start_with_log(&cluster, "lead --verbose --grace=1m", script);
+    let _input = running.stdin();
+    wait_for_log(&mut running, "watching the daemon");
+
     running.signal(Signal::KILL);
     running.end().with_code(137);
 }
@@ -282,7 +294,7 @@ fn an_operator_learns_which_settings_are_used() {
     assert_eq!([&report["config"], &report["key_prefix"]], ["/dev/null", "a:"]);
 
     let guess = [("REDLATCH_KEY_PREFIX", "a:")];
-    let advice = r#"used the key prefix "" here. Keep that prefix"#;
+    let advice = r#"used the key prefix "" here. If it has held locks, keep that prefix"#;
     with("status job", &guess).with_code(1).assert_stderr_contains(advice);
     for args in [
         "run job -- echo ran",

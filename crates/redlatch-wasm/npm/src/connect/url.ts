@@ -308,7 +308,7 @@ function databaseOf(parts: Parts, path: string): number {
     const named = [inPath, ...parameters.map(([, value]) => value)].filter(Boolean);
     if (!named.every((text) => isNumber(text) && Number(text) === database)) {
         throw new Error(
-            `it names two databases; Redlatch 0.1.10 used database ${database}, so keep only that one, because another would move your locks`,
+            `it names two databases; Redlatch 0.1.10 used database ${database}, so keep only that one, because another would move your locks (unless they come from ioredis or node-redis, which prefer the path)`,
         );
     }
     return database;
