@@ -122,7 +122,6 @@ async fn the_page_on_using_a_lock_runs() {
 #[test]
 fn the_reference_has_the_defaults_of_the_code() {
     let config = Options::new(Duration::from_secs(100)).config(Quorum::of(1).unwrap()).unwrap();
-    let hours = |time: Duration| time.as_secs() / 3600;
     let (least, most) = (Retry::MIN_DELAY.as_millis(), Retry::MAX_DELAY.as_millis());
     let drift_ms = 100_000 - config.validity().as_millis();
 

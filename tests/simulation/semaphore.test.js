@@ -89,19 +89,31 @@ const usesOfTwentyMinutes = {
 };
 
 for (const [name, use] of Object.entries(usesOfTwentyMinutes)) {
-    simulated(`the nodes have the number of permits during ${name}, and not for long afterwards`, async () => {
-        const [node] = createNodes({ nodes: 1, trip: 10, cost: 0.02, fault: { kind: "outage", nodes: 0, from: 0, to: 0 } });
-        const execute = node.execute.bind(node);
-        const writes = [];
-        node.execute = (args) => {
-            if (args[1] === "exports#permits") writes.push([Math.round(world.now / 60_000), args[4]]);
-            return execute(args);
-        };
+    simulated(
+        `the nodes have the number of permits during ${name}, and not for long afterwards`,
+        async () => {
+            const [node] = createNodes({
+                nodes: 1,
+                trip: 10,
+                cost: 0.02,
+                fault: { kind: "outage", nodes: 0, from: 0, to: 0 },
+            });
+            const execute = node.execute.bind(node);
+            const writes = [];
+            node.execute = (args) => {
+                if (args[1] === "exports#permits")
+                    writes.push([Math.round(world.now / 60_000), args[4]]);
+                return execute(args);
+            };
 
-        imitate("node");
-        await use(new Semaphore(new Redlatch([ioredis(node.connect())]), "exports", 2));
-        await sleep(HOUR);
-        assert.deepEqual(writes.slice(0, 5), [0, 4, 8, 12, 16].map((minute) => [minute, "300"]));
-        assert.ok(writes.at(-1)[0] <= 20, `${writes}`);
-    });
+            imitate("node");
+            await use(new Semaphore(new Redlatch([ioredis(node.connect())]), "exports", 2));
+            await sleep(HOUR);
+            assert.deepEqual(
+                writes.slice(0, 5),
+                [0, 4, 8, 12, 16].map((minute) => [minute, "300"]),
+            );
+            assert.ok(writes.at(-1)[0] <= 20, `${writes}`);
+        },
+    );
 }

@@ -44,7 +44,7 @@ async fn runs(forgets_runs: bool) -> Vec<(usize, usize)> {
                         count.fetch_add(1, Ordering::Relaxed);
                         Ok::<_, Error>(())
                     });
-                    work.await.expect("a majority of nodes");
+                    let _outcome = work.await.expect("a majority of nodes");
                 }
             }
         });

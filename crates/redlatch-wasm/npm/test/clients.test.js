@@ -178,8 +178,12 @@ test("each library reads the database of an address as the manual says", async (
 
     for (const [, form, ours, inIoredis, inOthers] of rows) {
         const address = url(server) + form;
-        const [redlatch, observer] = [await connect(address, patience), server.connect({ db: Number(ours) })];
-        assert.equal(await redlatch.using("database", HOUR, () => observer.exists("database")), 1, form);
+        if (ours === "an error") {
+            await assert.rejects(connect(address, patience), /two databases/);
+        } else {
+            const [redlatch, observer] = [await connect(address, patience), server.connect({ db: Number(ours) })];
+            assert.equal(await redlatch.using("database", HOUR, () => observer.exists("database")), 1, form);
+        }
         assert.deepEqual(await databasesInIoredis(t, address), Array(3).fill(inIoredis), form);
         assert.deepEqual([...(await databasesInNodeRedis(t, address)), await databaseInBun(address)], Array(4).fill(inOthers), form);
     }

@@ -118,11 +118,9 @@ test("in a Worker, a later call frees a dropped lock", async (t) => {
     const client = new Redlatch([{ send: (args) => redis.call(...args) }], patience);
 
     // Cloudflare cancels the lock's timer when its request ends.
-    const timers = [];
-    globalThis.setTimeout = (...args) => timers[timers.push(setTimeout(...args)) - 1];
+    globalThis.setTimeout = () => undefined;
     const state = await client.acquire("in a Worker", HOUR).then(stateOf);
     globalThis.setTimeout = setTimeout;
-    for (const timer of timers.splice(0)) clearTimeout(timer);
 
     await untilFreed(state, () => client.using("later", HOUR, () => {}));
     assert.deepEqual(eventsOf("in a Worker"), ["acquired", "released"]);

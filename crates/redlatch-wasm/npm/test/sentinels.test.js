@@ -28,7 +28,14 @@ const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const array = (...words) => `*${words.length}\r\n${words.map((it) => `+${it}\r\n`).join("")}`;
 
 function answer(sentinel, command, socket) {
-    const { names, host = "127.0.0.1", epoch, describes = names, silence = 0, role = "master" } = sentinel;
+    const {
+        names,
+        host = "127.0.0.1",
+        epoch,
+        describes = names,
+        silence = 0,
+        role = "master",
+    } = sentinel;
     const question = command.toUpperCase();
     if (question.includes("BY-NAME")) return array(host, names.port);
     if (question.includes("HELLO")) return "-ERR unknown command 'HELLO'\r\n";
@@ -59,14 +66,19 @@ async function startAll(t, sentinels) {
         };
         const port = await serve(t, (socket) => {
             sentinel.sockets.add(socket);
-            socket.on("data", (it) => reply(socket, it)).on("close", () => sentinel.sockets.delete(socket));
+            socket
+                .on("data", (it) => reply(socket, it))
+                .on("close", () => sentinel.sockets.delete(socket));
         });
         addresses.push({ host: "127.0.0.1", port });
     }
     return addresses;
 }
 
-const checkOf = (redlatch) => async ({ client }) => assert.ok(await redlatch.using(["a"], 60_000, () => client.exists("a")));
+const checkOf =
+    (redlatch) =>
+    async ({ client }) =>
+        assert.ok(await redlatch.using(["a"], 60_000, () => client.exists("a")));
 
 /** Starts the sentinels and a client. Returns a check that it locks on a server. */
 async function connectBy(t, sentinels) {
@@ -178,7 +190,9 @@ for (const [face, [Kind, clientOf = redlatchOf]] of Object.entries(faces)) {
         assert.equal(redis.reconnects, 2);
 
         redis.disconnect();
-        await until("no sentinel has a connection", () => sentinels.every(({ sockets }) => sockets.size === 0));
+        await until("no sentinel has a connection", () =>
+            sentinels.every(({ sockets }) => sockets.size === 0),
+        );
     });
 }
 
@@ -191,7 +205,8 @@ test("ioredis leaves on an announcement, without waiting for a poll", async (t) 
 
     const resume = freezeTime(t);
     Object.assign(sentinel, { names: promoted, epoch: 1 });
-    for (const socket of sentinel.subscribers) socket.write(array("message", "+switch-master", "main"));
+    for (const socket of sentinel.subscribers)
+        socket.write(array("message", "+switch-master", "main"));
     await once(redis, "close");
     resume();
     await locksOn(promoted);
@@ -199,7 +214,13 @@ test("ioredis leaves on an announcement, without waiting for a poll", async (t) 
 
 test("ioredis leaves a primary that was replaced before the client got to it", async (t) => {
     const right = () => ({ names: promoted, epoch: 1 });
-    for (const others of [[right(), { hangs: true }], [{ names: former, epoch: 0 }, { ...right(), delay: 50 }]]) {
+    for (const others of [
+        [right(), { hangs: true }],
+        [
+            { names: former, epoch: 0 },
+            { ...right(), delay: 50 },
+        ],
+    ]) {
         const redis = await ioredisBy(t, [{ names: former, epoch: 0 }, ...others]);
         const locksOn = checkOf(redlatchOf(redis));
         await sleep(3000);
@@ -211,12 +232,20 @@ test("ioredis leaves a primary that was replaced before the client got to it", a
 test("ioredis keeps its connection unless the primary has changed, and the client may reconnect", async (t) => {
     const right = () => ({ names: promoted, epoch: 1 });
     const stale = () => ({ names: former, epoch: 0 });
-    const natMap = { [`primary.invalid:${former.port}`]: { host: "127.0.0.1", port: promoted.port } };
+    const natMap = {
+        [`primary.invalid:${former.port}`]: { host: "127.0.0.1", port: promoted.port },
+    };
     for (const [what, sentinels, options] of [
         ["stale sentinels reply first", [{ ...right(), delay: 50 }, stale(), stale()]],
         ["a host name", [{ ...right(), host: "localhost" }], { family: 4 }],
         ["NAT", [{ ...stale(), host: "primary.invalid" }], { natMap }],
-        ["minimal permissions", [{ names: promoted, isMute: true }, { names: former, isMute: true }]],
+        [
+            "minimal permissions",
+            [
+                { names: promoted, isMute: true },
+                { names: former, isMute: true },
+            ],
+        ],
         ["no reconnects", [stale(), right()], { retryStrategy: null }],
     ]) {
         const redis = await ioredisBy(t, sentinels, options);
@@ -232,7 +261,8 @@ test("ioredis keeps its connection unless the primary has changed, and the clien
 test("ioredis reconnects only once for a name that leads to its own server", async (t) => {
     const redis = await ioredisBy(t, [{ names: former, epoch: 0 }]);
     // As in a runtime whose sockets spell an address in another way.
-    const hideAddress = () => Object.defineProperty(redis.stream, "remoteAddress", { value: "other" });
+    const hideAddress = () =>
+        Object.defineProperty(redis.stream, "remoteAddress", { value: "other" });
     hideAddress();
     ioredis(redis.on("ready", hideAddress));
     await sleep(3500);
@@ -248,6 +278,10 @@ test("the connections to the sentinels do not keep a process alive", async (t) =
             const redis = new Redis(${JSON.stringify({ sentinels, name: "main", sentinelCommandTimeout: 3_600_000 })});
             await new Redlatch([ioredis(redis)], { nodeTimeout: 20_000 }).using("a", 60_000, () => {});
             redis.${end}();`;
-        assert.deepEqual(await run(process.execPath, ["--input-type=module", "-e", script]), { code: 0, out: "", log: "" });
+        assert.deepEqual(await run(process.execPath, ["--input-type=module", "-e", script]), {
+            code: 0,
+            out: "",
+            log: "",
+        });
     }
 });

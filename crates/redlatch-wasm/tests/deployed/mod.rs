@@ -379,7 +379,7 @@ fn a_worker_skips_a_living_winner_and_spends_at_most_12_further_requests_on_a_de
         // A lock that is not renewed looks like the lock of a winner that has died.
         let _dead = world.run(winner.acquire("job@2", keep)).unwrap();
         world.requests.set(0);
-        world.run(watcher.run_once("job", 2, keep, work)).unwrap();
+        let _outcome = world.run(watcher.run_once("job", 2, keep, work)).unwrap();
         let unwatched = world.requests.replace(0);
 
         let error = world.run(watcher.once("job", 2, keep, work)).unwrap_err();

@@ -23,6 +23,8 @@ export declare class ContendedError extends AcquireError {
 }
 export declare class BlockedError extends AcquireError {
     readonly name = "BlockedError";
+    readonly retryAfter: number | undefined;
+    constructor(message: string, votes?: readonly Vote[], retryAfter?: number);
 }
 export declare class OverloadedError extends AcquireError {
     readonly name = "OverloadedError";

@@ -198,5 +198,7 @@ class Sentinel {
  */
 function isConnectedTo({ connector, stream }: Ioredis, reply: SentinelReply): boolean {
     const { host, port } = connector.sentinelNatResolve(reply.place);
-    return Number(port) === stream.remotePort && [stream.remoteAddress, stream._host].includes(host);
+    return (
+        Number(port) === stream.remotePort && [stream.remoteAddress, stream._host].includes(host)
+    );
 }
