@@ -104,12 +104,12 @@ test-seeds: simulate-npm
     cargo test --locked --quiet --workspace --all-features --test worlds --test sim --test client --test extensions --test endings
     cargo test --locked --workspace --all-features --test live --test report -- simulated:: holders::
 
-# Run cells of the load map with each client, e.g. `just test-load-map "300ms restart"`
-test-load-map CELLS="all": (simulate-npm "--seeds=1")
-    REDLATCH_LOAD_MAP={{ quote(CELLS) }} cargo test --locked --profile quick --no-fail-fast \
+# Run cells of the load map, and the oracle, with each client, e.g. `just test-load-map "300ms restart" 0`
+test-load-map $REDLATCH_LOAD_MAP="all" $REDLATCH_LOAD_ORACLE="400": (simulate-npm "--seeds=1")
+    cargo test --locked --profile quick --no-fail-fast \
         -p redlatch-tests -p redlatch-simulator -p redlatch-wasm --features redlatch-simulator/client \
-        --test virtual_time --test worlds --test client -- load_map --nocapture
-    REDLATCH_LOAD_MAP={{ quote(CELLS) }} node tests/simulation/load.test.js
+        --test virtual_time --test worlds --test client -- load_map fixed_window --nocapture
+    node tests/simulation/load.test.js
 
 # Run what is too slow for every commit: larger models, a million seeds, containers, a release
 [no-exit-message]

@@ -147,7 +147,7 @@ SLOW_STAGES = {
     "test-servers": "the native driver on each version of Redis, Valkey and Kvrocks",
     "test-failovers": "each failover of each topology, with each client",
     "test-seeds": "the simulated tests with the seeds of this night",
-    "test-load-map": "each cell of the load map, with each client",
+    "test-load-map": "each cell of the load map, and the oracle, with each client",
     "simulate-more": "a million seeds, larger models and more properties",
     "simulate-more-npm": "the npm package with 100,000 seeds",
     "test-more-faults": "all drivers in all scenarios, and in random plans",

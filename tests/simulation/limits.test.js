@@ -161,6 +161,18 @@ simulated("a job that cannot begin while its run is remembered says that the cli
     assert.deepEqual(await outcomes(1000, (job) => runOnce(client, job, 1, 5000, () => {})), new Set(["ok", "OverloadedError"]));
 });
 
+simulated("a busy client reports its window and its queue, until the queue is empty", async () => {
+    const events = [];
+    subscribe("redlatch:window", (event) => events.push(event));
+    const client = service(nodesOf({ cost: 0.5 }));
+    await client.using("alone", TTL, () => {});
+    assert.deepEqual(events, []);
+
+    await outcomes(1000, (job) => client.using(job, TTL, () => {}));
+    assert.ok(events[0].queued > 500 && events.every(({ size }) => size >= 32 && size <= 512), JSON.stringify(events));
+    assert.equal(events.at(-1).queued, 0);
+});
+
 simulated("a node that hangs collects few commands, and keeps no key when it is back", async () => {
     const nodes = nodesOf(hanging(1, 10_000));
     let commands = 0;

@@ -5,44 +5,56 @@
 //! load. So the client applies backpressure: an attempt needs a slot in the client's window, and
 //! other calls queue in the client. All clients follow one [`Policy`]:
 //!
-//! 1. An attempt keeps its slot until a majority has replied or timed out. A cancelled attempt
-//!    keeps it for its release too: see [`SlotUse`].
+//! 1. An attempt keeps its slot until a majority has replied or timed out, even if it is cancelled:
+//!    see [`SlotUse`].
 //! 2. The queue is FIFO. While callers cancel queued calls, the newest call goes first, for a
-//!    bounded time. Calls for one lock keep their order.
-//! 3. The number of slots follows the link's queueing delay.
+//!    bounded time. Calls for one lock keep their order, unless both are readers (`order.rs`).
+//! 3. The number of slots shrinks only to prevent timeouts, or while the client catches up
+//!    (`size.rs`).
 //! 4. Renewals and releases need no slot. In an outage, only a few attempts probe the nodes, and a
-//!    queued call fails when the outage has used up its wait.
+//!    queued call fails when the outage has used up its wait (`outages.rs`).
 //! 5. A cluster has a window for each primary.
 //!
 //! The Rust clients keep their queued calls in a `Window`. The npm package has its equivalent in
 //! `quorum/window.ts`.
 
+#[cfg(feature = "fixed-window")]
+pub mod fixed_window;
+mod order;
+mod outages;
 mod policy;
+mod size;
 #[cfg(feature = "alloc")]
 mod window;
 
 use core::time::Duration;
 
-pub use self::policy::{
-    FRESH, Lane, Link, MAX_ATTEMPTS_IN_FLIGHT, Next, Policy, Sample, max_overtaken,
-};
+pub use self::order::{FRESH, Overtaken, max_overtaken};
+pub use self::policy::{Lane, Link, MAX_ATTEMPTS_IN_FLIGHT, Next, Policy, Sample};
 #[cfg(feature = "alloc")]
 pub use self::window::{Slot, Ticket, Window};
-use crate::inspection::WRONG_TYPE;
-use crate::wire::{contains, fingerprint, is_denied};
+use crate::wire::{Diagnosis, fingerprint};
 use crate::{Response, Session};
 
 /// Whether an attempt still needs its slot.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotUse {
-    /// A majority still owes a reply to the attempt, or to the release that undoes it.
+    /// A majority still owes a reply to the attempt, which may have been cancelled.
     InFlight,
-    /// A majority has replied, so the slot can be freed. The attempt is still undecided: it is
-    /// sealing its fence, or the votes are split and it waits for a node that may hang.
+    /// A majority has replied, so the slot can be freed. The attempt is sealing its fence, or the
+    /// votes are split and it waits for a node that may hang, or it was cancelled.
     Replied,
     /// No attempt is in flight. The slot can be freed, without recording a latency sample.
     Idle,
+}
+
+/// The lock that a queued call wants. Calls for one lock keep their order, unless both are readers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Wanted {
+    /// The [`hash`] of the resources.
+    pub lock: u64,
+    pub is_shared: bool,
 }
 
 /// Returns the hash that identifies the lock on these resources in a queue. A collision is
@@ -51,17 +63,33 @@ pub fn hash<'a>(names: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     names.into_iter().fold(0, |hash: u64, name| hash.rotate_left(1) ^ fingerprint(name))
 }
 
-/// Returns `true` if an attempt met an outage: at least half of the nodes have an error that
-/// affects all locks. `errors` has a message for each node, which is empty unless the node has
-/// failed or timed out.
-pub fn is_outage(errors: &[impl AsRef<[u8]>]) -> bool {
-    2 * errors.iter().filter(|error| concerns_all_locks(error.as_ref())).count() >= errors.len()
+/// The locks that a node's error affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The node is unavailable, or rejects all commands for now.
+    AllLocks,
+    /// The node may still serve other locks.
+    OneLock,
 }
 
-/// Like [`is_outage`], for the latest attempt of a session. `text_of` returns a failure's message.
-pub fn has_met_outage<E>(session: &Session<E>, text_of: impl Fn(&E) -> &str) -> bool {
+impl Scope {
+    /// Returns the scope of an error with this diagnosis. A failure of the transport has none.
+    #[must_use]
+    pub const fn of(diagnosis: Option<Diagnosis>) -> Self {
+        match diagnosis {
+            Some(Diagnosis::WrongType | Diagnosis::Cluster | Diagnosis::Moving) => Self::OneLock,
+            // A user may be denied only some keys.
+            Some(diagnosis) if diagnosis.is_lasting() => Self::OneLock,
+            Some(_) | None => Self::AllLocks,
+        }
+    }
+}
+
+/// Returns `true` if the session's latest attempt met an outage: at least half of the nodes have
+/// timed out, or have an error that affects all locks.
+pub fn has_met_outage<E>(session: &Session<E>, scope_of: impl Fn(&E) -> Scope) -> bool {
     let is_unavailable = |response: &Response<&E>| match response {
-        Response::Failed(failure) => concerns_all_locks(text_of(failure).as_bytes()),
+        Response::Failed(error) => scope_of(error) == Scope::AllLocks,
         Response::Overdue => true,
         Response::Accepted
         | Response::Rejected { .. }
@@ -69,12 +97,6 @@ pub fn has_met_outage<E>(session: &Session<E>, text_of: impl Fn(&E) -> &str) -> 
         | Response::Pending => false,
     };
     2 * session.responses().filter(is_unavailable).count() >= session.responses().len()
-}
-
-/// Returns `true` for an error that affects all locks. An access denial or a key of the wrong type
-/// may affect only one lock.
-fn concerns_all_locks(error: &[u8]) -> bool {
-    !error.is_empty() && !is_denied(error) && !contains(error, WRONG_TYPE.as_bytes())
 }
 
 /// The maximum time that a call waits for a slot.

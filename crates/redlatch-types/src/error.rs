@@ -131,8 +131,7 @@ pub enum Error {
         /// The replies to the last attempt.
         votes: Votes,
     },
-    /// This call could not start in time, because too many other calls were in flight. Only the
-    /// client for edge workers returns this error.
+    /// This call could not start in time, because too many other calls were in flight.
     #[non_exhaustive]
     Overloaded {
         /// The resources that were to be locked.

@@ -70,7 +70,7 @@ pub const BUCKETS: [f64; 20] = [
 ];
 
 /// All metrics.
-pub const ALL: [Metric; 13] = [
+pub const ALL: [Metric; 15] = [
     ACQUIRES,
     ACQUIRE_DURATION,
     RETRIES,
@@ -80,6 +80,8 @@ pub const ALL: [Metric; 13] = [
     AT_RISK,
     LOST,
     RELEASES,
+    WINDOW_SIZE,
+    QUEUED,
     COMMANDS,
     ROUND_TRIP,
     NODE_STATE,
@@ -121,6 +123,20 @@ pub(crate) const HELD: Metric = Metric {
     kind: Kind::Gauge,
     labels: &[],
     help: "Locks that are held now",
+};
+
+pub(crate) const WINDOW_SIZE: Metric = Metric {
+    name: "redlatch_window_size",
+    kind: Kind::Gauge,
+    labels: &[],
+    help: "How many acquires may be in flight now",
+};
+
+pub(crate) const QUEUED: Metric = Metric {
+    name: "redlatch_queued_acquires",
+    kind: Kind::Gauge,
+    labels: &[],
+    help: "Acquires that wait in the client, because its window is full",
 };
 
 pub(crate) const HOLD_DURATION: Metric = Metric {

@@ -30,6 +30,8 @@ mod on {
         acquire_duration: Vec<Histogram>,
         retries: Vec<Counter>,
         held: Gauge,
+        window_size: Gauge,
+        queued: Gauge,
         hold_duration: Vec<Histogram>,
         renewals: Vec<Counter>,
         at_risk: Counter,
@@ -47,6 +49,8 @@ mod on {
                 acquire_duration: histograms(&table::ACQUIRE_DURATION),
                 retries: counters(&table::RETRIES, ""),
                 held: Gauge::new(&table::HELD, &Labels::new()),
+                window_size: Gauge::new(&table::WINDOW_SIZE, &Labels::new()),
+                queued: Gauge::new(&table::QUEUED, &Labels::new()),
                 hold_duration: histograms(&table::HOLD_DURATION),
                 renewals: counters(&table::RENEWALS, ""),
                 at_risk: Counter::new(&table::AT_RISK, &Labels::new()),
@@ -104,6 +108,33 @@ mod on {
         }
     }
 
+    /// Records the metrics of one window. The gauges add up all windows.
+    pub(crate) struct WindowMetrics {
+        client: Arc<ClientMetrics>,
+        /// This window's share of each gauge.
+        size: u32,
+        queued: usize,
+    }
+
+    impl WindowMetrics {
+        pub(crate) fn record(&mut self, size: u32, queued: usize) {
+            if (size, queued) == (self.size, self.queued) {
+                return;
+            }
+
+            self.client.window_size.add(f64::from(size) - f64::from(self.size));
+            self.client.queued.add(queued as f64 - self.queued as f64);
+            self.size = size;
+            self.queued = queued;
+        }
+    }
+
+    impl Drop for WindowMetrics {
+        fn drop(&mut self) {
+            self.record(0, 0);
+        }
+    }
+
     /// Records the metrics of one lock.
     pub(crate) struct LockMetrics {
         client: Arc<ClientMetrics>,
@@ -149,6 +180,11 @@ mod on {
             this
         }
 
+        /// Creates the metrics for a new window of this lock's client.
+        pub(crate) fn of_window(&self) -> WindowMetrics {
+            WindowMetrics { client: self.client.clone(), size: 0, queued: 0 }
+        }
+
         /// Turns an internal lock into a visible one, and records it as a successful acquire that
         /// began at `since`.
         pub(crate) fn record_as_grant(&mut self, since: Instant) {
@@ -162,7 +198,7 @@ mod on {
         fn held(&mut self, now: Instant) {
             self.held_since = Some(now);
             self.was_held = true;
-            self.client.held.increment();
+            self.client.held.add(1.0);
         }
 
         pub(crate) fn event(&mut self, event: &Event) {
@@ -205,7 +241,7 @@ mod on {
         /// Records the end of the hold and its duration. Does nothing if the lock was not held.
         pub(crate) fn ended(&mut self, end: End) {
             if let Some(since) = self.held_since.take() {
-                self.client.held.decrement();
+                self.client.held.add(-1.0);
                 time(&self.client.hold_duration, end as usize, since);
             }
         }
@@ -241,7 +277,7 @@ mod on {
     impl Drop for LockMetrics {
         fn drop(&mut self) {
             if self.held_since.is_some() {
-                self.client.held.decrement();
+                self.client.held.add(-1.0);
             }
             for (node, in_flight) in self.client.nodes.iter().zip(&self.in_flight) {
                 for (counters, in_flight) in node.commands.iter().zip(in_flight) {
@@ -348,7 +384,7 @@ mod on {
 }
 
 #[cfg(any(feature = "metrics", feature = "metrics-0_25"))]
-pub(crate) use on::{ClientMetrics, LockMetrics, NodeMetrics};
+pub(crate) use on::{ClientMetrics, LockMetrics, NodeMetrics, WindowMetrics};
 
 #[cfg(not(any(feature = "metrics", feature = "metrics-0_25")))]
 mod off {
@@ -369,6 +405,12 @@ mod off {
         pub(crate) fn marked(&self, _: MarkEnd) {}
     }
 
+    pub(crate) struct WindowMetrics;
+
+    impl WindowMetrics {
+        pub(crate) fn record(&mut self, _: u32, _: usize) {}
+    }
+
     pub(crate) struct LockMetrics;
 
     impl LockMetrics {
@@ -378,6 +420,10 @@ mod off {
 
         pub(crate) fn adopted(_: &Arc<ClientMetrics>, _: Instant, _: bool) -> Self {
             Self
+        }
+
+        pub(crate) fn of_window(&self) -> WindowMetrics {
+            WindowMetrics
         }
 
         pub(crate) fn record_as_grant(&mut self, _: Instant) {}
@@ -403,7 +449,7 @@ mod off {
 }
 
 #[cfg(not(any(feature = "metrics", feature = "metrics-0_25")))]
-pub(crate) use off::{ClientMetrics, LockMetrics, NodeMetrics};
+pub(crate) use off::{ClientMetrics, LockMetrics, NodeMetrics, WindowMetrics};
 
 /// How a hold ended. The variants are in the order of the values of the `end` label.
 #[derive(Clone, Copy)]

@@ -66,7 +66,7 @@ macro_rules! implement_recorder {
 
             impl GaugeFn for Notes {
                 fn increment(&self, by: f64) {
-                    self.note(&format!("+{by}"));
+                    self.note(&format!("{by:+}"));
                 }
                 fn decrement(&self, by: f64) {
                     self.note(&format!("-{by}"));

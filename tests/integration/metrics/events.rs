@@ -30,6 +30,29 @@ async fn becomes(recorder: &Recorder, name: &str, labels: &[(&str, &str)], value
 }
 
 #[tokio::test]
+async fn the_window_and_its_queue_are_shown() {
+    let (nodes, redlatch, recorder) = measured(1).await;
+    ends(redlatch.acquire(unique_resource("first"), endless())).await.expect("a node");
+    nodes.servers[0].pause();
+
+    let acquire = |_| {
+        let redlatch = redlatch.clone();
+        async move { redlatch.acquire(unique_resource("queued"), endless()).await.map(drop) }
+    };
+    let calls: tokio::task::JoinSet<_> = (0..600).map(acquire).collect();
+    eventually("each call has a slot or is queued", async || {
+        let seen = recorder.scrape();
+        let size = seen.value("redlatch_window_size", &[]);
+        size >= 32.0 && size + seen.value("redlatch_queued_acquires", &[]) == 600.0
+    })
+    .await;
+
+    nodes.servers[0].resume();
+    ends(calls.join_all()).await;
+    becomes(&recorder, "redlatch_queued_acquires", &[], 0.0).await;
+}
+
+#[tokio::test]
 async fn the_life_of_a_lock_is_counted() {
     let (nodes, redlatch, recorder) = measured(3).await;
     let resource = unique_resource("counted");

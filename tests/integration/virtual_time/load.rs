@@ -1,8 +1,7 @@
-//! The load map for the native client, on connections from a connector.
+//! The load map and its oracle for the native client, on connections from a connector.
 
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use redis::aio::ConnectionLike;
 use redis::{Cmd, Pipeline, RedisError, RedisFuture, RedisResult, Value};
@@ -11,38 +10,43 @@ use redlatch_node::{Node, no_listener};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::load_map::{self, CALL_TTL, Caller, DEADLINE, HOLDER_TTL, Network, Outcome, Plan};
+use crate::load_map::{self, CALL_TTL, Call, Caller, HOLDER_TTL, Network, Outcome, Plan};
 use crate::network::{arguments, convert};
 use crate::seed::first_seed;
 
 #[test]
 fn the_client_passes_the_load_map() {
-    load_map::check(first_seed(), |plan| {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_all().start_paused(true).build().expect("a runtime").block_on(run(plan))
-    });
+    load_map::check_map(first_seed(), run_paused);
 }
 
-async fn run(Plan { network, calls, wait, end }: Plan) -> Vec<Outcome> {
+#[test]
+fn the_client_fails_no_more_calls_than_with_a_fixed_window() {
+    load_map::check_oracle(first_seed(), run_paused);
+}
+
+fn run_paused(plan: Plan) -> Vec<Outcome> {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().start_paused(true).build().expect("a runtime").block_on(run(plan))
+}
+
+async fn run(Plan { network, calls, wait, deadline, end, .. }: Plan) -> Vec<Outcome> {
     clock_faults::follow_tokio();
     let start = Instant::now();
     let redlatch = client(start, network);
 
     let mut tasks = Vec::new();
-    for (number, (at, caller)) in calls.into_iter().enumerate() {
+    for Call { at, caller, name, is_shared } in calls {
         if Instant::now() < start + at {
             sleep_until(start + at).await;
         }
 
         let redlatch = redlatch.clone();
-        let options = match caller {
-            Caller::Patient | Caller::Impatient => Options::new(CALL_TTL).wait(wait),
-            Caller::NotWaiting => Options::new(CALL_TTL).wait(Duration::ZERO),
-            Caller::Holder => Options::new(HOLDER_TTL),
-        };
+        let ttl = if caller == Caller::Holder { HOLDER_TTL } else { CALL_TTL };
+        let options = Options::new(ttl).wait(caller.wait(wait, deadline));
+        let options = if is_shared { options.shared() } else { options };
         tasks.push(tokio::spawn(async move {
             let mut granted_at = None;
-            let call = redlatch.using(format!("order:{number}"), options, async |_| {
+            let call = redlatch.using(format!("order:{name}"), options, async |_| {
                 granted_at = Some(start.elapsed());
                 if caller == Caller::Holder {
                     sleep_until(start + end).await;
@@ -51,10 +55,12 @@ async fn run(Plan { network, calls, wait, end }: Plan) -> Vec<Outcome> {
 
             let is_ok = match caller {
                 Caller::Impatient => {
-                    drop(timeout(DEADLINE, call).await);
+                    drop(timeout(deadline, call).await);
                     granted_at.is_some()
                 }
-                Caller::Patient | Caller::NotWaiting | Caller::Holder => call.await.is_ok(),
+                Caller::Patient | Caller::Hurried | Caller::NotWaiting | Caller::Holder => {
+                    call.await.is_ok()
+                }
             };
             Outcome { decided_at: granted_at.unwrap_or_else(|| start.elapsed()), is_ok }
         }));

@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep_until};
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 /// No node replies to a command whose key begins with this, as if a shard of a cluster hung.
 pub(crate) const DEAD_SHARD: &str = "{a}";
+/// The nodes reject a command whose key begins with this, as if its slot were being moved.
+pub(crate) const MOVING_SLOT: &str = "{d}";
 /// The first slot, the last slot and the port of each shard. `DEAD_SHARD` is in the last one.
 const SHARDS: [[i64; 3]; 2] = [[0, 15_000, 7_001], [15_001, 16_383, 7_002]];
 
@@ -42,7 +44,8 @@ struct State {
     /// A connection breaks when this changes.
     restarts: u32,
     lost_node: Option<usize>,
-    is_cluster: bool,
+    /// The shards that the nodes report. Empty unless they say that they are a cluster.
+    shards: &'static [[i64; 3]],
     commands: u64,
     /// When a node got a semaphore's number of permits.
     comparisons: Vec<Duration>,
@@ -65,7 +68,7 @@ impl Network {
             refuses_until: began,
             restarts: 0,
             lost_node: None,
-            is_cluster: false,
+            shards: &[],
             commands: 0,
             comparisons: Vec::new(),
         };
@@ -100,7 +103,12 @@ impl Network {
 
     /// Makes each node report that it is a cluster. Otherwise its shards are hidden, as by a proxy.
     pub(crate) fn reveal_shards(&self) {
-        self.state().is_cluster = true;
+        self.state().shards = &SHARDS;
+    }
+
+    /// As `reveal_shards`, but one shard has all slots, as before a resharding.
+    pub(crate) fn reveal_one_shard(&self) {
+        self.state().shards = &[[0, 16_383, 7_001]];
     }
 
     /// Counts the commands that all nodes have run.
@@ -154,10 +162,17 @@ impl Network {
     }
 
     fn run(&self, node: usize, command: &Cmd) -> RedisResult<Value> {
-        if self.state().is_cluster
-            && let Some(reply) = describe_cluster(&arguments(command))
+        let shards = self.state().shards;
+        if !shards.is_empty()
+            && let Some(reply) = describe_cluster(&arguments(command), shards)
         {
+            self.state().commands += 1;
             return Ok(reply);
+        }
+
+        if arguments(command).iter().any(|arg| arg.starts_with(MOVING_SLOT.as_bytes())) {
+            let detail = "Multiple keys request during rehashing of slot".to_owned();
+            return Err(redis::make_extension_error("TRYAGAIN".to_owned(), Some(detail)));
         }
 
         if let [b"SET", _, _, b"EX", _, b"GET"] = arguments(command)[..] {
@@ -214,14 +229,14 @@ impl ConnectionLike for Connection {
     }
 }
 
-fn describe_cluster(command: &[&[u8]]) -> Option<Value> {
+fn describe_cluster(command: &[&[u8]], shards: &[[i64; 3]]) -> Option<Value> {
     let range = |[first, last, port]: [i64; 3]| {
         let primary = Value::Array(vec![Value::BulkString("db".into()), Value::Int(port)]);
         Value::Array(vec![Value::Int(first), Value::Int(last), primary])
     };
     match command {
         [b"INFO", b"server"] => Some(Value::BulkString("redis_mode:cluster".into())),
-        [b"CLUSTER", b"SLOTS"] => Some(Value::Array(SHARDS.map(range).into())),
+        [b"CLUSTER", b"SLOTS"] => Some(Value::Array(shards.iter().copied().map(range).collect())),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use redlatch::{Error, Options, Redlatch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::network::{DEAD_SHARD, Fault, Network};
+use crate::network::{DEAD_SHARD, Fault, MOVING_SLOT, Network};
 
 /// A ttl so long that no key expires within a test.
 const TTL: Duration = Duration::from_secs(600);
@@ -186,6 +186,55 @@ async fn a_burst_for_a_hung_shard_of_a_cluster_holds_up_no_other() {
         let _stalled = Load { prefix: DEAD_SHARD, ..BURST }.start(&redlatch);
         use_healthy_shard(&redlatch).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_follows_a_resharding_but_stays_silent_while_it_is_idle() {
+    let (redlatch, network) = Network::start(1, Duration::ZERO);
+    network.reveal_one_shard();
+    use_healthy_shard(&redlatch).await;
+
+    network.reveal_shards();
+    use_healthy_shard(&redlatch).await;
+    let stalled = Load { prefix: DEAD_SHARD, ..BURST }.start(&redlatch);
+    use_healthy_shard(&redlatch).await;
+    stalled.join_all().await;
+
+    // Count from when the releases of the failed attempts have ended.
+    sleep(2 * TTL).await;
+    let before = network.commands();
+    sleep(ms(60_000)).await;
+    assert_eq!(network.commands(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_for_a_moving_slot_are_no_outage_for_other_slots() {
+    let (redlatch, _network) = Network::start(1, Duration::ZERO);
+    let _moving = Load { prefix: MOVING_SLOT, calls: 200, ..BURST }.start(&redlatch);
+    use_healthy_shard(&redlatch).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overloaded_client_sheds_calls_and_blames_no_node() {
+    let (redlatch, _network) = Network::start(1, ms(2));
+    let calls = Load { gap: ms(2), wait: ms(1_000), ..STEADY }.start(&redlatch).join_all().await;
+
+    let errors: Vec<_> = calls.into_iter().filter_map(|call| call.result.err()).collect();
+    let shed = errors.iter().filter(|error| matches!(error, Error::Overloaded { .. })).count();
+    // The link carries half of the calls. The others that fail were in flight at their deadline.
+    assert!(errors.len() < 3_600 && shed > errors.len() * 9 / 10, "{shed} of {}", errors.len());
+    assert!(!errors.iter().any(|error| matches!(error, Error::NoQuorum { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_run_out_of_time_leave_a_patient_batch_the_time_that_it_needs() {
+    let (redlatch, _network) = Network::start(1, ms(2));
+    let _requests = Load { gap: ms(5), wait: ms(1_000), ..STEADY }.start(&redlatch);
+    sleep(ms(2_000)).await;
+
+    // The link needs 6 s of the batch's wait.
+    let batch = Load { prefix: "batch:", calls: 1_500, ..BURST }.start(&redlatch).join_all().await;
+    assert_eq!(batch.iter().filter(|call| call.result.is_err()).count(), 0);
 }
 
 async fn use_healthy_shard(redlatch: &Redlatch) {

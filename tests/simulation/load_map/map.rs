@@ -1,10 +1,8 @@
 //! The load map: a client has to recover in each combination of load, network, fault and callers.
 //!
-//! The worlds of native Rust, `Endpoint`, edge Rust and the npm package include this module. A
-//! world runs each [`Plan`] in virtual time, and the [`Map`] judges the result.
-//!
 //! `REDLATCH_LOAD_MAP` selects the cells. By default, a test runs a seeded sample. `all` runs every
-//! cell, and words such as `90% restart` run the cells that have all of them in their name.
+//! cell, `none` no cell, and words such as `90% restart` the cells that have all of them in their
+//! name.
 //!
 //! # Why no cell is left out
 //!
@@ -18,80 +16,65 @@
 //! The cells with [`Fault::Stalls`] are additional. Their fault outlasts every wait and ttl, so
 //! calls and renewals have to succeed between the stalls. Almost half of all attempts time out, so
 //! some calls can run out of time: these cells allow 2 % of calls to fail.
+//!
+//! The cells named `overload` have no fault, but more calls than the client can serve. It has to
+//! shed the excess, complete [most of its capacity](MIN_GOODPUT), and lose no lock.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt;
 use std::time::Duration;
 
+use super::delays::{Delays, Wave};
 use super::network::{Fault, Link, Network};
+use super::plan::{
+    CALL_TTL, Caller, DEADLINE, NODE_TIMEOUT, Names, Outcome, Plan, Suite, WAIT, arrivals, pick,
+};
 
-pub(crate) const CALL_TTL: Duration = Duration::from_secs(60);
-pub(crate) const HOLDER_TTL: Duration = Duration::from_secs(10);
-/// How long [`Caller::Impatient`] waits for its lock.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(1);
-
-/// The default node timeout for both ttls.
-const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Each call that starts this long after the fault has to succeed.
 const RECOVERY: Duration = Duration::from_secs(3);
-/// The holders start a third of their renewal interval apart, so a fault hits each phase.
-const HOLDERS_AT_MS: [u64; 3] = [0, 1_100, 2_200];
 /// The rate rises linearly for this long, so that the start leaves no backlog.
 const WARM_UP: Duration = Duration::from_secs(5);
 const FAULT_AT: Duration = Duration::from_secs(6);
 /// How long calls keep arriving after the fault.
 const TAIL: Duration = Duration::from_secs(7);
+/// `RECOVERY` and `TAIL` at 90 % of a narrow link. A window that suits a healthy link has sent more
+/// commands into the fault, and only a tenth of the link is left to work them off.
+const SLOW_RECOVERY: Duration = Duration::from_secs(7);
+const LONG_TAIL: Duration = Duration::from_secs(20);
 /// A burst has as many calls as the client can serve in this time.
 const BURST: Duration = Duration::from_secs(2);
+/// How long an overload lasts after the warm-up. It outlasts the default wait and a holder's ttl.
+const OVERLOAD: Duration = Duration::from_secs(20);
+/// The share of its capacity that a client has to complete in an overload.
+const MIN_GOODPUT: f64 = 0.8;
+/// A deadline that leaves no time for a long queue on the link.
+const SHORT_DEADLINE: Duration = Duration::from_millis(250);
+const LONGEST_TRIP: Duration = Duration::from_millis(300);
+const PHASES: Wave =
+    Wave { period: Duration::from_millis(200), longest: Duration::from_millis(150) };
 const SAMPLE: usize = 12;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Caller {
-    /// Waits for [`Plan::wait`], and releases the lock immediately.
-    Patient,
-    /// Has the same wait, but cancels the call at its [`DEADLINE`].
-    Impatient,
-    /// Makes one attempt.
-    NotWaiting,
-    /// Renews its lock until [`Plan::end`].
-    Holder,
-}
-
-/// One run of one client. Each call has its own resource.
-pub(crate) struct Plan {
-    pub(crate) network: Network,
-    /// The start time and the caller of each call.
-    pub(crate) calls: Vec<(Duration, Caller)>,
-    pub(crate) wait: Duration,
-    pub(crate) end: Duration,
-}
-
-/// The result of one call.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Outcome {
-    /// When the acquire returned, or its caller cancelled it.
-    pub(crate) decided_at: Duration,
-    /// Whether the call got its lock and, for a holder, kept it.
-    pub(crate) is_ok: bool,
-}
-
-/// Hands out the plans for one client, and judges their outcomes.
 pub(crate) struct Map {
     /// The remaining cells, in reverse order.
     cells: Vec<Cell>,
     /// The client's throughput on each link without a fault, in calls per second.
-    capacities: BTreeMap<Link, f64>,
-    pub(crate) failed: Vec<String>,
+    capacities: BTreeMap<(Link, bool), f64>,
+    failures: Vec<String>,
 }
 
 #[derive(Clone, Copy)]
 struct Cell {
     load: Load,
     link: Link,
-    fault: Fault,
+    /// `None` for a lasting overload.
+    fault: Option<Fault>,
     /// Successive calls cycle through these.
     callers: &'static [Caller],
+    deadline: Duration,
+    has_readers: bool,
+    /// Whether the round trip varies in [`PHASES`].
+    has_phases: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -108,6 +91,7 @@ impl Map {
         let mut cells = Cell::all();
         match selection {
             "all" => {}
+            "none" => return Self::of(Vec::new()),
             "" => cells = sample(seed, cells),
             words => cells.retain(|cell| {
                 let name = cell.to_string();
@@ -116,94 +100,156 @@ impl Map {
         }
 
         assert!(!cells.is_empty(), "no cell of the load map is named {selection:?}");
-        cells.reverse();
-        Self { cells, capacities: BTreeMap::new(), failed: Vec::new() }
+        Self::of(cells)
     }
 
-    /// Returns the next plan to run. A link's first plan measures the client's capacity on it.
-    pub(crate) fn plan(&self) -> Option<Plan> {
+    fn of(mut cells: Vec<Cell>) -> Self {
+        cells.reverse();
+        Self { cells, capacities: BTreeMap::new(), failures: Vec::new() }
+    }
+}
+
+impl Suite for Map {
+    /// A link's first plan measures the client's capacity on it.
+    fn plan(&self) -> Option<Plan> {
         let cell = self.cells.last()?;
-        Some(match self.capacities.get(&cell.link) {
+        Some(match self.capacities.get(&(cell.link, cell.has_readers)) {
             Some(capacity) => cell.plan(*capacity),
-            None => ramp(cell.link),
+            None => ramp(cell.link, cell.names()),
         })
     }
 
-    /// Takes the outcomes of the current plan, in the order of its calls. Returns a line to print.
-    pub(crate) fn judge(&mut self, outcomes: &[Outcome]) -> String {
+    fn judge(&mut self, outcomes: &[Outcome]) -> String {
         let (plan, cell) = self.plan().zip(self.cells.last().copied()).expect("a plan has run");
         assert_eq!(plan.calls.len(), outcomes.len());
 
-        if let Entry::Vacant(entry) = self.capacities.entry(cell.link) {
-            let capacity = entry.insert(peak_rate(outcomes, plan.end));
-            return format!("{}: carries {capacity:.0} calls a second", cell.link);
-        }
+        let capacity = match self.capacities.entry((cell.link, cell.has_readers)) {
+            Entry::Occupied(entry) => *entry.get(),
+            Entry::Vacant(entry) => {
+                let capacity = entry.insert(peak_rate(outcomes, plan.end));
+                let calls = if cell.has_readers { "readers" } else { "calls" };
+                return format!("{}: carries {capacity:.0} {calls} a second", cell.link);
+            }
+        };
 
-        let verdict = Verdict::of(cell.fault, &plan, outcomes);
-        let line = format!("{cell}: {verdict}");
-        if !verdict.has_passed() {
-            self.failed.push(line.clone());
+        let (has_passed, figures) = match cell.fault {
+            Some(fault) => {
+                let verdict = Verdict::of(fault, &plan, outcomes);
+                (verdict.has_passed(cell.recovery()), verdict.to_string())
+            }
+            None => judge_overload(capacity, &plan, outcomes),
+        };
+
+        let line = format!("{cell}: {}, {figures}", if has_passed { "ok" } else { "FAILED" });
+        if !has_passed {
+            self.failures.push(line.clone());
         }
         self.cells.pop();
         line
+    }
+
+    fn failures(&self) -> Vec<String> {
+        self.failures.clone()
     }
 }
 
 impl Cell {
     fn all() -> Vec<Self> {
-        use Caller::{Impatient, NotWaiting, Patient};
+        use Caller::{Hurried, Impatient, NotWaiting, Patient};
 
         let mut cells = Vec::new();
         for link in Link::all() {
+            let cell = |load, fault, callers| Self {
+                load,
+                link,
+                fault,
+                callers,
+                deadline: DEADLINE,
+                has_readers: false,
+                has_phases: false,
+            };
+
             for load in [Load::Steady(30), Load::Steady(60), Load::Steady(90), Load::Burst] {
                 for fault in [Fault::Hang, Fault::Restart, Fault::Stutter] {
                     let callers: [&[Caller]; 4] =
                         [&[Patient], &[Impatient], &[Patient, Impatient], &[NotWaiting]];
-                    cells.extend(callers.map(|callers| Self { load, link, fault, callers }));
+                    cells.extend(callers.map(|callers| cell(load, Some(fault), callers)));
                 }
             }
 
-            // A client must not mistake stalls for congestion, or it starves its own retries.
             if link.is_fast() {
-                let (load, fault) = (Load::Steady(18), Fault::Stalls);
-                cells.push(Self { load, link, fault, callers: &[Patient] });
+                // A client must not mistake stalls for congestion, or it starves its own retries.
+                cells.push(cell(Load::Steady(18), Some(Fault::Stalls), &[Patient]));
+                // Nor may it mistake slow phases for congestion while it catches up.
+                if link.round_trip + PHASES.longest <= LONGEST_TRIP {
+                    let hang = cell(Load::Steady(60), Some(Fault::Hang), &[Impatient]);
+                    cells.push(Self { has_phases: true, ..hang });
+                }
+                continue;
+            }
+
+            for load in [Load::Steady(110), Load::Steady(160), Load::Steady(200)] {
+                let callers: [&[Caller]; 4] = [&[Patient], &[Impatient], &[Hurried], &[NotWaiting]];
+                cells.extend(callers.map(|callers| cell(load, None, callers)));
+
+                let [impatient, hurried] =
+                    [&[Impatient], &[Hurried]].map(|it| cell(load, None, it));
+                cells.extend([impatient, hurried].map(|it| Self { has_readers: true, ..it }));
+                if link.round_trip < SHORT_DEADLINE / 2 {
+                    let deadline = SHORT_DEADLINE;
+                    cells.extend([impatient, hurried].map(|it| Self { deadline, ..it }));
+                }
             }
         }
         cells
     }
 
     fn plan(&self, capacity: f64) -> Plan {
-        let end = FAULT_AT + self.fault.length() + TAIL;
+        let end = self.fault.map_or(WARM_UP + OVERLOAD, |it| FAULT_AT + it.length() + self.tail());
         let rate = capacity * self.load.share();
         let steady = arrivals(rate, WARM_UP).take_while(|at| *at < end);
 
         let burst_size = capacity * self.load.burst().as_secs_f64();
         let burst = std::iter::repeat_n(FAULT_AT - Duration::from_millis(200), burst_size as usize);
+        let calls = steady.chain(burst).zip(self.callers.iter().copied().cycle());
 
-        let holders = HOLDERS_AT_MS.map(|ms| (Duration::from_millis(ms), Caller::Holder));
-        let others = steady.chain(burst).zip(self.callers.iter().copied().cycle());
-        let mut calls: Vec<_> = holders.into_iter().chain(others).collect();
-        calls.sort_by_key(|(at, _)| *at);
+        let waves = if self.has_phases { vec![PHASES] } else { Vec::new() };
+        let network = Network::new(self.link, self.fault.map(|fault| (fault, FAULT_AT)));
+        let network = network.with_delays(Delays { waves, ..Delays::default() });
 
-        let network = Network::new(self.link, Some((self.fault, FAULT_AT)));
-        Plan { network, calls, wait: self.wait(), end }
+        let plan = Plan::new(network, calls, self.names(), end);
+        Plan { wait: self.wait(), deadline: self.deadline, ..plan }
+    }
+
+    const fn is_nearly_full(&self) -> bool {
+        matches!(self.load, Load::Steady(90)) && !self.link.is_fast()
+    }
+
+    const fn recovery(&self) -> Duration {
+        if self.is_nearly_full() { SLOW_RECOVERY } else { RECOVERY }
+    }
+
+    const fn tail(&self) -> Duration {
+        if self.is_nearly_full() { LONG_TAIL } else { TAIL }
+    }
+
+    const fn names(&self) -> Names {
+        if self.has_readers { Names::Readers } else { Names::Distinct }
     }
 
     /// Returns a wait that covers the fault, the recovery and the backlog of both.
     fn wait(&self) -> Duration {
         // Attempts succeed between the stalls, so the default wait must suffice.
-        if self.fault == Fault::Stalls {
-            return Duration::from_secs(10);
-        }
+        let Some(fault) = self.fault.filter(|fault| *fault != Fault::Stalls) else { return WAIT };
 
         let share = self.load.share();
-        let down = self.fault.length() + RECOVERY;
+        let down = fault.length() + self.recovery();
         // The backlog, as the time that it takes at full capacity.
         let backlog = down.mul_f64(share) + self.load.burst();
 
         // Until new calls stop arriving, the backlog gets only the spare capacity.
         let beside_new_calls = backlog.div_f64(1.0 - share);
-        let until_they_stop = backlog + (TAIL - RECOVERY).mul_f64(share);
+        let until_they_stop = backlog + (self.tail() - self.recovery()).mul_f64(share);
         down + beside_new_calls.min(until_they_stop)
     }
 }
@@ -234,11 +280,19 @@ impl fmt::Display for Cell {
         let callers = match self.callers {
             [Caller::Patient] => "patient",
             [Caller::Impatient] => "impatient",
+            [Caller::Hurried] => "hurried",
             [Caller::NotWaiting] => "not-waiting",
             _ => "mixed",
         };
-        let fault = format!("{:?}", self.fault).to_lowercase();
-        write!(f, "{} {load} {fault} {callers}", self.link)
+        let fault = self.fault.map_or("overload".into(), |it| format!("{it:?}").to_lowercase());
+        write!(f, "{} {load} {fault} {callers}", self.link)?;
+
+        let traits = [
+            (self.has_readers, " readers"),
+            (self.has_phases, " phases"),
+            (self.deadline == SHORT_DEADLINE, " short-deadline"),
+        ];
+        traits.iter().filter(|(has, _)| *has).try_for_each(|(_, name)| f.write_str(name))
     }
 }
 
@@ -266,7 +320,8 @@ impl Verdict {
             verdict.max_failed_patient_calls = outcomes.len() / 50;
         }
 
-        for (&(at, caller), &Outcome { decided_at, is_ok }) in plan.calls.iter().zip(outcomes) {
+        for (call, &Outcome { decided_at, is_ok }) in plan.calls.iter().zip(outcomes) {
+            let (at, caller) = (call.at, call.caller);
             if caller == Caller::NotWaiting && fault != Fault::Stutter {
                 let in_outage = decided_at.min(fault_end).saturating_sub(at.max(FAULT_AT));
                 verdict.slowest_refusal = verdict.slowest_refusal.max(in_outage);
@@ -279,7 +334,7 @@ impl Verdict {
             match caller {
                 Caller::Holder => verdict.lost_locks += 1,
                 Caller::Patient => verdict.failed_patient_calls += 1,
-                Caller::Impatient | Caller::NotWaiting => {
+                Caller::Impatient | Caller::Hurried | Caller::NotWaiting => {
                     verdict.back_after = verdict.back_after.max(at.saturating_sub(fault_end));
                 }
             }
@@ -287,10 +342,10 @@ impl Verdict {
         verdict
     }
 
-    fn has_passed(&self) -> bool {
+    fn has_passed(&self, recovery: Duration) -> bool {
         self.lost_locks == 0
             && self.failed_patient_calls <= self.max_failed_patient_calls
-            && self.back_after <= RECOVERY
+            && self.back_after <= recovery
             && self.slowest_refusal <= Self::MAX_REFUSAL
     }
 }
@@ -300,42 +355,46 @@ impl fmt::Display for Verdict {
         let Self { calls, failed, lost_locks, failed_patient_calls, .. } = self;
         write!(
             f,
-            "{}, {failed} of {calls} failed, {failed_patient_calls} patient, {lost_locks} lost, \
+            "{failed} of {calls} failed, {failed_patient_calls} patient, {lost_locks} lost, \
              back after {:.1} s, refused within {:.1} s",
-            if self.has_passed() { "ok" } else { "FAILED" },
             self.back_after.as_secs_f64(),
             self.slowest_refusal.as_secs_f64(),
         )
     }
 }
 
+/// Returns whether the client has passed a lasting overload, and its figures.
+fn judge_overload(capacity: f64, plan: &Plan, outcomes: &[Outcome]) -> (bool, String) {
+    let results = plan.calls.iter().zip(outcomes);
+    let lost = results.filter(|(call, it)| call.caller == Caller::Holder && !it.is_ok).count();
+
+    let period = WARM_UP..plan.end;
+    let completed = outcomes.iter().filter(|it| it.is_ok && period.contains(&it.decided_at));
+    let goodput = completed.count() as f64 / OVERLOAD.as_secs_f64() / capacity;
+
+    let figures = format!("{:.0} % of the capacity, {lost} lost", 100.0 * goodput);
+    (lost == 0 && goodput >= MIN_GOODPUT, figures)
+}
+
 /// Returns a plan without a fault, whose rate rises linearly beyond any client's capacity.
-fn ramp(link: Link) -> Plan {
+fn ramp(link: Link, names: Names) -> Plan {
     const LENGTH: Duration = Duration::from_secs(15);
 
     let starts = arrivals(link.max_calls_per_second(), LENGTH).take_while(|at| *at < LENGTH);
-    let calls = starts.map(|at| (at, Caller::Patient)).collect();
-    Plan { network: Network::new(link, None), calls, wait: CALL_TTL, end: LENGTH }
+    let calls = starts.map(|at| (at, Caller::Patient));
+    Plan { wait: CALL_TTL, ..Plan::new(Network::new(link, None), calls, names, LENGTH) }
 }
 
-/// Returns the start times of calls whose rate rises linearly for `rise`, and then stays at `rate`.
-fn arrivals(rate: f64, rise: Duration) -> impl Iterator<Item = Duration> {
-    let rising_calls = rate * rise.as_secs_f64() / 2.0;
-    (1_u32..).map(f64::from).map(move |call: f64| {
-        if call < rising_calls {
-            rise.mul_f64((call / rising_calls).sqrt())
-        } else {
-            rise + Duration::from_secs_f64((call - rising_calls) / rate)
-        }
-    })
-}
-
-/// Returns the highest rate of grants that the client has sustained before `end`.
+/// Returns the highest rate of grants that the client has sustained in the last third before `end`.
+///
+/// Earlier, while the window is still filling, grants run ahead of their releases. Their rate then
+/// exceeds what the link can carry for long.
 fn peak_rate(outcomes: &[Outcome], end: Duration) -> f64 {
     /// Ten of the longest round trips, because grants come in waves.
     const SPAN: Duration = Duration::from_secs(3);
 
-    let grants = outcomes.iter().filter(|it| it.is_ok && it.decided_at < end);
+    let period = end * 2 / 3..end;
+    let grants = outcomes.iter().filter(|it| it.is_ok && period.contains(&it.decided_at));
     let mut times: Vec<_> = grants.map(|it| it.decided_at).collect();
     times.sort_unstable();
 
@@ -349,10 +408,7 @@ fn peak_rate(outcomes: &[Outcome], end: Duration) -> f64 {
 /// Draws [`SAMPLE`] cells on three links, because each link costs a run to measure its capacity.
 fn sample(seed: u64, cells: Vec<Cell>) -> Vec<Cell> {
     let mut random = fastrand::Rng::with_seed(seed);
-    // `Rng::usize` draws other numbers on wasm32, where the npm package gets its cells.
-    let mut draw = |choices: usize| random.u32(..choices as u32) as usize;
-
     let by_link: Vec<_> = cells.chunk_by(|one, other| one.link == other.link).collect();
-    let links = [(); 3].map(|()| by_link[draw(by_link.len())]);
-    links.iter().cycle().take(SAMPLE).map(|cells| cells[draw(cells.len())]).collect()
+    let links = [(); 3].map(|()| pick(&mut random, &by_link));
+    links.iter().cycle().take(SAMPLE).map(|cells| pick(&mut random, cells)).collect()
 }

@@ -1,16 +1,37 @@
-//! Runs the load map in a Rust test. `../load.test.js` does so for the npm package.
+//! Runs the load map and the oracle in a Rust test. `../load.test.js` does so for the npm package.
 
+mod delays;
 mod map;
 mod network;
+mod oracle;
+mod plan;
 
-pub(crate) use self::map::{CALL_TTL, Caller, DEADLINE, HOLDER_TTL, Map, Outcome, Plan};
+use std::env;
+
+use redlatch_core::load::fixed_window;
+
+use self::map::Map;
 pub(crate) use self::network::*;
+use self::oracle::Oracle;
+use self::plan::Suite;
+pub(crate) use self::plan::{CALL_TTL, Call, Caller, HOLDER_TTL, Outcome, Plan};
 
 /// Runs the selected cells with `run`, which returns the outcome of each call of a plan.
-pub(crate) fn check(seed: u64, run: impl Fn(Plan) -> Vec<Outcome>) {
-    let mut map = Map::new(seed, &std::env::var("REDLATCH_LOAD_MAP").unwrap_or_default());
-    while let Some(plan) = map.plan() {
-        println!("{}", map.judge(&run(plan)));
+pub(crate) fn check_map(seed: u64, run: impl Fn(Plan) -> Vec<Outcome>) {
+    check(Map::new(seed, &env::var("REDLATCH_LOAD_MAP").unwrap_or_default()), run);
+}
+
+/// Runs the situations that `seed` draws.
+pub(crate) fn check_oracle(seed: u64, run: impl Fn(Plan) -> Vec<Outcome>) {
+    check(Oracle::new(seed, &env::var("REDLATCH_LOAD_ORACLE").unwrap_or_default()), run);
+}
+
+fn check(mut suite: impl Suite, run: impl Fn(Plan) -> Vec<Outcome>) {
+    while let Some(plan) = suite.plan() {
+        fixed_window::set(plan.has_fixed_window);
+        println!("{}", suite.judge(&run(plan)));
     }
-    assert!(map.failed.is_empty(), "{} cells failed:\n{}", map.failed.len(), map.failed.join("\n"));
+
+    let failures = suite.failures();
+    assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
 }

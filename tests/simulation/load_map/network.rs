@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use redlatch_core::wire::all_scripts;
 
+use super::delays::Delays;
+
 /// The error of a command whose connection is broken or refused.
 pub(crate) const REFUSED: &str = "connection refused";
 
@@ -18,10 +20,10 @@ const STALL: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Link {
-    round_trip: Duration,
-    nodes: usize,
+    pub(super) round_trip: Duration,
+    pub(super) nodes: usize,
     /// The bandwidth to each node.
-    bytes_per_second: u32,
+    pub(super) bytes_per_second: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,12 +38,14 @@ pub(super) enum Fault {
     Stalls,
 }
 
-/// Computes when each command arrives. A link delivers its commands in order.
+/// Computes when each command arrives. A link delivers its commands and replies in order.
 pub(crate) struct Network {
     link: Link,
     fault: Option<(Fault, Duration)>,
-    /// When each node's link has delivered all commands so far.
+    delays: Delays,
+    /// When each node's link has delivered all commands so far, and all replies to them.
     free_at: Vec<Duration>,
+    replied_at: Vec<Duration>,
     /// The SHAs that each node has cached since its restart.
     scripts: Vec<BTreeSet<&'static [u8]>>,
 }
@@ -80,7 +84,11 @@ impl Link {
 
 impl fmt::Display for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = if self.is_fast() { "fast" } else { "narrow" };
+        let width = match self.bytes_per_second {
+            FAST_BYTES_PER_SECOND => "fast".to_owned(),
+            NARROW_BYTES_PER_SECOND => "narrow".to_owned(),
+            other => format!("{}kB/s", other / 1_000),
+        };
         write!(f, "{}ms {}-node {width}", self.round_trip.as_millis(), self.nodes)
     }
 }
@@ -98,8 +106,18 @@ impl Fault {
 impl Network {
     /// Creates a network. `fault` is the fault and its start time.
     pub(super) fn new(link: Link, fault: Option<(Fault, Duration)>) -> Self {
-        let free_at = vec![Duration::ZERO; link.nodes];
-        Self { link, fault, free_at, scripts: vec![BTreeSet::new(); link.nodes] }
+        Self {
+            link,
+            fault,
+            delays: Delays::default(),
+            free_at: vec![Duration::ZERO; link.nodes],
+            replied_at: vec![Duration::ZERO; link.nodes],
+            scripts: vec![BTreeSet::new(); link.nodes],
+        }
+    }
+
+    pub(super) fn with_delays(self, delays: Delays) -> Self {
+        Self { delays, ..self }
     }
 
     pub(crate) const fn nodes(&self) -> usize {
@@ -115,7 +133,9 @@ impl Network {
         opened_at: Option<Duration>,
         args: &[&[u8]],
     ) -> Transit {
-        let Link { round_trip, bytes_per_second, .. } = self.link;
+        let now = self.delays.after_stall(now);
+        let bytes_per_second = self.link.bytes_per_second;
+        let round_trip = self.link.round_trip + self.delays.extra_trip(now, node);
         let begins_at = self.after_stall(self.free_at[node].max(now + round_trip / 2));
         let free_at = begins_at + Duration::from_secs(resp_len(args)) / bytes_per_second;
         // TCP's handshake takes a round trip, in which other connections can use the link.
@@ -133,8 +153,11 @@ impl Network {
         }
 
         self.free_at[node] = free_at;
+        self.replied_at[node] = self.replied_at[node].max(free_at + round_trip / 2);
+        let arrives_at = self.after_stall(self.replied_at[node].max(runs_at + round_trip / 2));
+
         let error = self.lacks_script(runs_at, node, args).then_some("NOSCRIPT No matching script");
-        Transit { runs_at, replies_at: self.after_stall(runs_at + round_trip / 2), error }
+        Transit { runs_at, replies_at: self.delays.after_stall(arrives_at), error }
     }
 
     fn load_script(&mut self, node: usize, args: &[&[u8]]) {

@@ -582,7 +582,8 @@ impl Endpoint {
         let is_quiet = is_running && entry.outcome.is_some() && entry.session.is_quiet();
         entry.was_quiet |= is_quiet;
 
-        let timer = self.admission.timeout_of(lock, &entry).or(entry.session.poll_timeout());
+        let timer =
+            self.admission.timeout_of(self.now, lock, &entry).or(entry.session.poll_timeout());
         self.set_timer(lock, &mut entry, timer.filter(|at| is_running && *at < Instant::MAX));
 
         if self.ended.contains(&lock) {

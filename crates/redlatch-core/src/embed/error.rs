@@ -9,7 +9,7 @@ use super::node::Node;
 use crate::inspection::{
     Content, FOREIGN_HOLDER, LATE_TEXT, QUARANTINE_TEXT, RECORD_HOLDER, is_late,
 };
-use crate::load::OVERLOADED;
+use crate::load::{OVERLOADED, Scope};
 use crate::recipes::is_suspension;
 use crate::wire::Diagnosis;
 use crate::{Cause, Response, Session};
@@ -145,8 +145,8 @@ pub(super) struct Failure {
 }
 
 impl Failure {
-    pub(super) fn text(&self) -> &str {
-        &self.text
+    pub(super) const fn scope(&self) -> Scope {
+        Scope::of(self.diagnosis)
     }
 
     pub(super) fn new(error: &str, nodes: &[Node]) -> Self {

@@ -227,7 +227,7 @@ impl Requests {
         !node.has_failed && !node.has_overdue(now, 1)
     }
 
-    fn has_majority(&self, now: Instant) -> bool {
+    pub(super) fn has_majority(&self, now: Instant) -> bool {
         let working = self.quorum.nodes().iter().filter(|node| self.works(now, *node));
         working.count() >= self.quorum.majority()
     }

@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::policy::{FRESH, Lane, Link, Next, Policy, Sample, max_overtaken};
+use super::{FRESH, Lane, Link, Next, Overtaken, Policy, Sample, Wanted, max_overtaken};
 use crate::Instant;
 
 /// Applies a [`Policy`] to a queue of calls. `T` is the driver's handle for a call.
@@ -17,8 +17,8 @@ pub struct Window<T> {
     /// entry is the oldest call.
     lanes: [BTreeMap<u64, Queued<T>>; 2],
     last_number: u64,
-    /// The number of queued first attempts for each lock that has any.
-    per_lock: BTreeMap<u64, u32>,
+    /// The number of queued first attempts of each lock's writers and readers, if there are any.
+    per_lock: BTreeMap<Wanted, u32>,
     /// The calls in `Lane::First` that may overtake the queue, oldest first, each with the time at
     /// which it was queued and its ticket number. Some may have left the queue since.
     fresh: VecDeque<(Instant, u64)>,
@@ -26,7 +26,8 @@ pub struct Window<T> {
 
 struct Queued<T> {
     call: T,
-    lock: u64,
+    wanted: Wanted,
+    queued_at: Instant,
     /// From this time on, no other call may overtake this call.
     due_at: Instant,
 }
@@ -49,7 +50,7 @@ pub struct Slot {
 
 impl<T> Window<T> {
     #[must_use]
-    pub const fn new(link: Link) -> Self {
+    pub fn new(link: Link) -> Self {
         Self {
             policy: Policy::new(link),
             used: [0; 2],
@@ -69,6 +70,12 @@ impl<T> Window<T> {
     #[must_use]
     pub const fn in_flight(&self) -> u32 {
         self.used[0] + self.used[1]
+    }
+
+    /// Returns the number of queued calls.
+    #[must_use]
+    pub fn queue_len(&self) -> usize {
+        self.lanes.iter().map(BTreeMap::len).sum()
     }
 
     #[must_use]
@@ -103,19 +110,25 @@ impl<T> Window<T> {
         Slot { lane, in_flight: self.in_flight(), sent_at: now }
     }
 
-    /// Queues a call. `lock` is a hash of its resources, and `wait` is its remaining wait time.
-    pub fn push(&mut self, now: Instant, lane: Lane, lock: u64, wait: Duration, call: T) -> Ticket {
+    /// Queues a call. `wait` is its remaining wait time.
+    pub fn push(
+        &mut self,
+        now: Instant,
+        lane: Lane,
+        wanted: Wanted,
+        wait: Duration,
+        call: T,
+    ) -> Ticket {
         self.last_number += 1;
         let number = self.last_number;
         let due_at = now.saturating_add(max_overtaken(wait));
-        self.lanes[lane as usize].insert(number, Queued { call, lock, due_at });
+        self.lanes[lane as usize].insert(number, Queued { call, wanted, queued_at: now, due_at });
 
         if lane == Lane::First {
-            let count = self.per_lock.entry(lock).or_default();
-            *count += 1;
-            if *count == 1 && self.policy.is_lifo() {
+            if self.policy.is_lifo() && !self.has_conflict(wanted) {
                 self.fresh.push_back((now, number));
             }
+            *self.per_lock.entry(wanted).or_default() += 1;
             self.forget_stale(now);
         }
         Ticket { lane, number }
@@ -129,22 +142,33 @@ impl<T> Window<T> {
 
         self.forget_stale(now);
         let oldest = self.lanes.each_ref().map(BTreeMap::first_key_value);
-        let is_any_due = oldest.iter().flatten().any(|(_, queued)| now >= queued.due_at);
-        let may_overtake = !self.fresh.is_empty() && !is_any_due;
+        let overtaken = oldest.iter().flatten().filter(|_| !self.fresh.is_empty());
+        let overtaken = overtaken.map(|(_, queued)| Overtaken {
+            age: now.saturating_duration_since(queued.queued_at),
+            slack: queued.due_at.saturating_duration_since(now),
+        });
+        let overtaken = overtaken.min_by_key(|it| it.slack);
+        let queued = self.lanes.each_ref().map(|lane| lane.len() as u32);
 
-        let ticket =
-            match self.policy.next(self.used, oldest.map(|it| it.is_some()), may_overtake)? {
-                Next::Oldest(lane) => Ticket { lane, number: *oldest[lane as usize]?.0 },
-                Next::Newest => Ticket { lane: Lane::First, number: self.fresh.pop_back()?.1 },
-            };
-        Some((self.remove(ticket)?, self.take(now, ticket.lane)))
+        let ticket = match self.policy.next(self.used, queued, overtaken)? {
+            Next::Oldest(lane) => Ticket { lane, number: *oldest[lane as usize]?.0 },
+            Next::Newest => Ticket { lane: Lane::First, number: self.fresh.pop_back()?.1 },
+        };
+        Some((self.dequeue(ticket)?, self.take(now, ticket.lane)))
     }
 
     /// Removes a call from the queue, if it is still there.
-    pub fn remove(&mut self, Ticket { lane, number }: Ticket) -> Option<T> {
-        let Queued { call, lock, .. } = self.lanes[lane as usize].remove(&number)?;
+    pub fn remove(&mut self, now: Instant, ticket: Ticket) -> Option<T> {
+        if let Some(queued) = self.lanes[Lane::First as usize].get(&ticket.number) {
+            self.policy.on_left(now.saturating_duration_since(queued.queued_at));
+        }
+        self.dequeue(ticket)
+    }
+
+    fn dequeue(&mut self, Ticket { lane, number }: Ticket) -> Option<T> {
+        let Queued { call, wanted, .. } = self.lanes[lane as usize].remove(&number)?;
         if lane == Lane::First
-            && let Entry::Occupied(mut count) = self.per_lock.entry(lock)
+            && let Entry::Occupied(mut count) = self.per_lock.entry(wanted)
         {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
@@ -158,21 +182,21 @@ impl<T> Window<T> {
         Some(call)
     }
 
-    /// Records that a caller has cancelled its acquire.
+    /// Records that a caller has cancelled its acquire, or that its wait has cut an attempt short.
     pub fn on_abandoned(&mut self) {
-        if self.has_queue() {
-            self.policy.on_abandoned();
+        self.policy.on_abandoned();
+        if !self.has_queue() {
+            self.policy.on_drained();
         }
     }
 
     /// Frees the slot of an attempt to which a majority has replied.
     pub fn on_reply(&mut self, now: Instant, slot: Slot, node_timeout: Duration) {
-        let is_limited = !self.lanes[Lane::First as usize].is_empty();
-        self.policy.on_reply(now, slot.sample(node_timeout), is_limited);
+        self.policy.on_reply(now, slot.sample(node_timeout), self.has_queue());
         self.free(slot);
     }
 
-    /// Frees the slot of an attempt that failed because of [an outage](super::is_outage).
+    /// Frees the slot of an attempt that failed because of [an outage](super::has_met_outage).
     pub fn on_failure(&mut self, now: Instant, slot: Slot, node_timeout: Duration) {
         self.policy.on_failure(now, slot.sample(node_timeout));
         self.free(slot);
@@ -186,6 +210,12 @@ impl<T> Window<T> {
     /// Frees a slot without recording a latency sample.
     pub const fn free(&mut self, slot: Slot) {
         self.used[slot.lane as usize] -= 1;
+    }
+
+    /// Returns `true` if a queued first attempt has to stay ahead of a call for `wanted`.
+    fn has_conflict(&self, wanted: Wanted) -> bool {
+        let is_queued = |is_shared| self.per_lock.contains_key(&Wanted { is_shared, ..wanted });
+        is_queued(false) || (!wanted.is_shared && is_queued(true))
     }
 
     /// Drops the entries of `fresh` that are older than `FRESH`, and trailing entries whose calls
@@ -234,7 +264,8 @@ mod tests {
 
         fn push(&mut self, millis: u64, locks: &[u64]) {
             for lock in locks {
-                self.window.push(at(millis), Lane::First, *lock, WAIT, *lock);
+                let wanted = Wanted { lock: *lock, is_shared: false };
+                self.window.push(at(millis), Lane::First, wanted, WAIT, *lock);
             }
         }
 
@@ -260,6 +291,18 @@ mod tests {
         full.window.on_abandoned();
         full.push(0, &[5, 6, 4]);
         assert_eq!([(); 6].map(|()| full.next(0)), [6, 5, 2, 3, 4, 4]);
+    }
+
+    #[test]
+    fn a_reader_overtakes_other_readers_of_its_lock_but_no_writer() {
+        let mut full = Full::new();
+        full.push(0, &[9]);
+        full.window.on_abandoned();
+
+        for (call, is_shared) in [(1, true), (2, true), (3, false), (4, true)] {
+            full.window.push(at(0), Lane::First, Wanted { lock: 0, is_shared }, WAIT, call);
+        }
+        assert_eq!([(); 5].map(|()| full.next(0)), [2, 1, 9, 3, 4]);
     }
 
     #[test]

@@ -162,6 +162,14 @@ impl<E> Responses<E> {
         }
     }
 
+    /// Returns how many nodes have accepted or rejected the latest question.
+    pub(crate) fn votes(&self) -> usize {
+        let has_voted = |node: &NodeId| {
+            matches!(self.by_node[node.index()], Response::Accepted | Response::Rejected { .. })
+        };
+        self.current.iter().filter(has_voted).count()
+    }
+
     pub(crate) fn most_informative(&self, node: NodeId, now: Instant) -> Response<&E> {
         if self.is_hung(node, now) {
             Response::Overdue

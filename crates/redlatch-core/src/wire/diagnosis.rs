@@ -24,6 +24,8 @@ pub enum Diagnosis {
     Quota,
     /// The server is a cluster shard, and another shard has the key.
     Cluster,
+    /// A cluster is moving the key's slot.
+    Moving,
     /// The keys of one script are in different slots of a cluster.
     CrossSlot,
     Full,
@@ -104,6 +106,7 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("has no permissions", Rights),
         ("MOVED", Cluster),
         ("ASK", Cluster),
+        ("TRYAGAIN", Moving),
         ("CROSSSLOT", CrossSlot),
         ("OOM", Full),
         ("READONLY", ReadOnly),
@@ -115,6 +118,7 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("NoPerm:", Rights),
         ("Moved:", Cluster),
         ("Ask:", Cluster),
+        ("TryAgain:", Moving),
         ("CrossSlot:", CrossSlot),
         ("ReadOnly:", ReadOnly),
         ("MasterDown:", ReadOnly),
@@ -149,10 +153,9 @@ impl Diagnosis {
     pub fn of(error: &[u8]) -> Option<Self> {
         let (_, diagnosis) = SIGNS.iter().find(|(sign, _)| has_words(error, sign.as_bytes()))?;
         // The advice for `Cluster` is to use a cluster client. But an error that mentions
-        // redirections already comes from a cluster client, which follows `MOVED` and `ASK`. It has
-        // some other cause, so leave it undiagnosed.
+        // redirections already comes from a cluster client, which follows `MOVED` and `ASK`.
         let is_followed = *diagnosis == Self::Cluster && contains(error, b"redirections");
-        (!is_followed).then_some(*diagnosis)
+        Some(if is_followed { Self::Moving } else { *diagnosis })
     }
 
     /// Returns `true` if the error is persistent: a retry gets the same reply.
@@ -204,6 +207,7 @@ impl Diagnosis {
             }
             Self::Quota => "raise the limit of the database, or wait until it is reset",
             Self::Cluster => "list the whole Redis Cluster as one node, with a cluster client",
+            Self::Moving => "wait until the cluster has moved the key's slot",
             Self::CrossSlot => {
                 "the restart guard does not work with a Redis Cluster, and resources of one lock need the same {hash tag}"
             }

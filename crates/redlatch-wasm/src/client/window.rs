@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use redlatch_core::Instant;
-use redlatch_core::load::{self, Lane, Link, SWEEP_INTERVAL, Ticket};
+use redlatch_core::load::{self, Lane, Link, SWEEP_INTERVAL, Ticket, Wanted};
 use redlatch_types::{Resources, Votes};
 
 use super::runtime::Runtime;
@@ -57,6 +57,10 @@ struct Queued<'a> {
     offer: Offer,
 }
 
+pub(super) fn wanted(resources: &Resources, is_shared: bool) -> Wanted {
+    Wanted { lock: load::hash(resources.names()), is_shared }
+}
+
 impl Window {
     pub(super) fn new(runtime: Rc<dyn Runtime>, link: Link) -> Self {
         Self {
@@ -73,7 +77,7 @@ impl Window {
     pub(super) async fn enter(
         self: Rc<Self>,
         lane: Lane,
-        resources: &Resources,
+        wanted: Wanted,
         wait: Duration,
         deadline: Duration,
     ) -> Admission {
@@ -88,8 +92,7 @@ impl Window {
         let outage_before = self.outage_time();
         let max_outage_time = outage_before.saturating_add(wait);
         let waiter = Waiter { max_outage_time, deadline, offer: offer.clone(), caller };
-        let lock = load::hash(resources.names());
-        let ticket = self.slots.borrow_mut().push(now, lane, lock, wait, waiter);
+        let ticket = self.slots.borrow_mut().push(now, lane, wanted, wait, waiter);
         let queued = Queued { window: &self, ticket, lane, offer };
 
         self.admit();
@@ -109,7 +112,7 @@ impl Window {
         Ok(Slot { window: self.clone(), slot: Some(slot), outage })
     }
 
-    /// Records that a caller has cancelled an acquire.
+    /// See [`load::Window::on_abandoned`].
     pub(super) fn on_abandoned(&self) {
         self.slots.borrow_mut().on_abandoned();
     }
@@ -165,7 +168,7 @@ impl Window {
             now >= waiter.deadline || (is_outage && outage_time >= waiter.max_outage_time)
         };
         for ticket in slots.tickets_where(is_overdue) {
-            if let Some(waiter) = slots.remove(ticket) {
+            if let Some(waiter) = slots.remove(self.now(), ticket) {
                 let _gone = waiter.caller.send(Err(votes.clone()));
             }
         }
@@ -182,7 +185,8 @@ impl Window {
 
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
-        let was_queued = self.window.slots.borrow_mut().remove(self.ticket).is_some();
+        let now = self.window.now();
+        let was_queued = self.window.slots.borrow_mut().remove(now, self.ticket).is_some();
         // Report the call as cancelled only if this is its first attempt. A retry can leave the
         // queue without being cancelled: it is also dropped when its lock's timer is replaced.
         if was_queued && self.lane == Lane::First {

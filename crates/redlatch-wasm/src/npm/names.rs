@@ -184,14 +184,16 @@ pub enum Shape {
 pub enum WindowInput {
     /// A majority has replied to an attempt.
     Reply,
-    /// Like `Reply`, while first attempts are queued.
+    /// Like `Reply`, while calls are queued.
     LimitedReply,
     /// An attempt failed in an outage.
     Failure,
     /// A reply has missed its node timeout.
     LateReply,
-    /// A caller has cancelled its acquire.
+    /// A caller has cancelled its acquire, or its wait has cut an attempt short.
     Abandoned,
+    /// A first attempt has left the queue without a slot.
+    Left,
     /// The queue is empty.
     Drained,
     /// A call has arrived while all slots were free.

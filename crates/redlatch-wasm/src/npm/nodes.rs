@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use redlatch_core::lists::{self, Comparison, Registration};
-use redlatch_core::load;
+use redlatch_core::load::Scope;
 use redlatch_core::recipes::Failure;
 use redlatch_core::wire::{Diagnosis, Dialect, KeyState, LISTS, ScriptCall, ScriptFailure};
 use redlatch_core::{Agreement, MAX_NODES, NodeId, NodeList};
@@ -67,9 +67,9 @@ impl Core {
         }) as u32
     }
 
-    /// As [`load::is_outage`].
-    pub fn is_outage(&self, errors: &[u8]) -> bool {
-        load::is_outage(&texts(errors))
+    /// Returns `true` if a node's error has [`Scope::AllLocks`].
+    pub fn affects_all_locks(&self, error: &[u8]) -> bool {
+        Scope::of(Diagnosis::of(error)) == Scope::AllLocks
     }
 
     /// Passes JavaScript the command that asks a node who holds a lock. Returns a `Problem`.

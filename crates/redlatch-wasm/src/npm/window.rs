@@ -2,7 +2,7 @@
 //! by its number. `open_window` and `window_input` return the window's new number of slots.
 
 use redlatch_core::Instant;
-use redlatch_core::load::{self, Lane, Link, Next, Policy, Sample};
+use redlatch_core::load::{self, Lane, Link, Next, Overtaken, Policy, Sample};
 use wasm_bindgen::prelude::*;
 
 use super::host::Core;
@@ -22,7 +22,8 @@ impl Core {
         policy.limit()
     }
 
-    /// Passes a [`WindowInput`] to a policy. The last arguments are a [`Sample`].
+    /// Passes a [`WindowInput`] to a policy. The last arguments are a [`Sample`]. For `Left`,
+    /// `sent_at` is when the call was queued.
     pub fn window_input(
         &self,
         window: usize,
@@ -41,6 +42,9 @@ impl Core {
                 () if is(WindowInput::Failure) => policy.on_failure(now, sample),
                 () if is(WindowInput::LateReply) => policy.on_late_reply(now, node_timeout),
                 () if is(WindowInput::Abandoned) => policy.on_abandoned(),
+                () if is(WindowInput::Left) => {
+                    policy.on_left(now.saturating_duration_since(sample.sent_at));
+                }
                 () if is(WindowInput::Drained) => policy.on_drained(),
                 () if is(WindowInput::Idle) => policy.on_idle(now),
                 () => policy.on_reply(now, sample, is(WindowInput::LimitedReply)),
@@ -49,18 +53,21 @@ impl Core {
         })
     }
 
-    /// As [`Policy::next`]. Returns a [`Pick`].
+    /// As [`Policy::next`]. Returns a [`Pick`]. `age` and `slack` are an [`Overtaken`], with a
+    /// `slack` of 0 if no call may overtake.
     pub fn next_call(
         &self,
         window: usize,
         used_by_first: u32,
         used_by_retries: u32,
-        has_first: bool,
-        has_retry: bool,
-        may_overtake: bool,
+        queued_first: u32,
+        queued_retries: u32,
+        age: f64,
+        slack: f64,
     ) -> u32 {
         let used = [used_by_first, used_by_retries];
-        let next = |policy: &mut Policy| policy.next(used, [has_first, has_retry], may_overtake);
+        let overtaken = Overtaken { age: duration(age), slack: duration(slack) };
+        let next = |it: &mut Policy| it.next(used, [queued_first, queued_retries], Some(overtaken));
         (match self.with_policy(window, next) {
             Some(Next::Oldest(Lane::First)) => Pick::OldestFirst,
             Some(Next::Oldest(Lane::Retry)) => Pick::OldestRetry,

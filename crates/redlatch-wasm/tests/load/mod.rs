@@ -14,15 +14,20 @@ use futures_util::future::select;
 use futures_util::stream::FuturesOrdered;
 use redlatch_wasm::{Node, NodeError, Options, Redlatch, Runtime as _, Value};
 
-use self::load_map::{CALL_TTL, Caller, DEADLINE, HOLDER_TTL, Network, Outcome, Plan};
+use self::load_map::{CALL_TTL, Call, Caller, HOLDER_TTL, Network, Outcome, Plan};
 use crate::world::{World, seed, value};
 
 #[test]
 fn the_client_passes_the_load_map() {
-    load_map::check(seed::first_seed(), run);
+    load_map::check_map(seed::first_seed(), run);
 }
 
-fn run(Plan { network, calls, wait, end }: Plan) -> Vec<Outcome> {
+#[test]
+fn the_client_fails_no_more_calls_than_with_a_fixed_window() {
+    load_map::check_oracle(seed::first_seed(), run);
+}
+
+fn run(Plan { network, calls, wait, deadline, end, .. }: Plan) -> Vec<Outcome> {
     let nodes = network.nodes();
     let world = World::of(nodes);
     let network = Rc::new(RefCell::new(network));
@@ -31,16 +36,14 @@ fn run(Plan { network, calls, wait, end }: Plan) -> Vec<Outcome> {
     let client = (0..nodes).map(node).fold(builder, |builder, node| builder.node(node));
     let client = client.build().expect("a client");
 
-    let call = async |(number, (at, caller))| {
+    let call = async |Call { at, caller, name, is_shared }| {
         world.sleep(at).await;
-        let options = match caller {
-            Caller::Patient | Caller::Impatient => Options::new(CALL_TTL).wait(wait),
-            Caller::NotWaiting => Options::new(CALL_TTL).wait(Duration::ZERO),
-            Caller::Holder => Options::new(HOLDER_TTL),
-        };
+        let ttl = if caller == Caller::Holder { HOLDER_TTL } else { CALL_TTL };
+        let options = Options::new(ttl).wait(caller.wait(wait, deadline));
+        let options = if is_shared { options.shared() } else { options };
 
         let granted_at = Cell::new(None);
-        let call = pin!(client.using(format!("order:{number}"), options, async |_| {
+        let call = pin!(client.using(format!("order:{name}"), options, async |_| {
             granted_at.set(Some(world.now()));
             if caller == Caller::Holder {
                 world.sleep(end - world.now()).await;
@@ -49,15 +52,17 @@ fn run(Plan { network, calls, wait, end }: Plan) -> Vec<Outcome> {
 
         let is_ok = match caller {
             Caller::Impatient => {
-                select(call, world.sleep(DEADLINE)).await;
+                select(call, world.sleep(deadline)).await;
                 granted_at.get().is_some()
             }
-            Caller::Patient | Caller::NotWaiting | Caller::Holder => call.await.is_ok(),
+            Caller::Patient | Caller::Hurried | Caller::NotWaiting | Caller::Holder => {
+                call.await.is_ok()
+            }
         };
         Outcome { decided_at: granted_at.get().unwrap_or(world.now()), is_ok }
     };
 
-    let calls: FuturesOrdered<_> = calls.into_iter().enumerate().map(call).collect();
+    let calls: FuturesOrdered<_> = calls.into_iter().map(call).collect();
     let outcomes = world.run(calls.collect());
     world.end_request();
     outcomes

@@ -10,6 +10,7 @@ use redlatch_types::Votes;
 
 use crate::clock;
 use crate::node::LockId;
+use crate::recorder::WindowMetrics;
 
 /// The maximum number of extensions and releases in flight.
 ///
@@ -34,6 +35,7 @@ pub(super) struct Backlog {
     pub(super) holders: VecDeque<LockId>,
     /// How many extensions and releases are in flight.
     pub(super) busy_holders: usize,
+    metrics: WindowMetrics,
 }
 
 /// The acquires of this client that wait for the same lock, in order of arrival. Each entry is the
@@ -42,9 +44,13 @@ pub(super) struct Backlog {
 pub(super) struct LocalQueues(BTreeSet<(u64, LockId)>);
 
 impl Backlog {
-    pub(super) const fn new() -> Self {
+    pub(super) fn new(metrics: WindowMetrics) -> Self {
         let window = Window::new(Link::Sockets);
-        Self { window, outage_votes: None, holders: VecDeque::new(), busy_holders: 0 }
+        Self { window, outage_votes: None, holders: VecDeque::new(), busy_holders: 0, metrics }
+    }
+
+    pub(super) fn record_metrics(&mut self) {
+        self.metrics.record(self.window.policy().limit(), self.window.queue_len());
     }
 
     /// Returns the next lock whose call may start, with a slot if the call is an acquire.
@@ -99,12 +105,16 @@ impl LocalQueues {
 #[cfg(test)]
 mod tests {
     use redlatch_core::Instant;
-    use redlatch_core::load::Lane;
+    use redlatch_core::load::{Lane, Wanted};
+
+    use crate::recorder::{ClientMetrics, LockMetrics};
 
     #[test]
     fn a_holder_does_not_wait_for_a_burst_of_acquires() {
-        let mut backlog = super::Backlog::new();
-        backlog.window.push(Instant::ZERO, Lane::First, 0, Default::default(), 2);
+        let metrics = LockMetrics::acquiring(&ClientMetrics::new(Vec::new()), Instant::ZERO, true);
+        let mut backlog = super::Backlog::new(metrics.of_window());
+        let wanted = Wanted { lock: 0, is_shared: false };
+        backlog.window.push(Instant::ZERO, Lane::First, wanted, Default::default(), 2);
         backlog.holders.push_back(1);
 
         let order = [(); 3].map(|()| backlog.pop().map(|(lock, _)| lock));

@@ -1,44 +1,39 @@
 //! Decides how long an acquire stays in the backlog if no slot in the window becomes free.
 
+use std::time::Duration;
+
 use redlatch_core::{Config, Instant};
 use redlatch_types::Options;
 
 /// The deadlines of an acquire in the backlog. They apply to its first attempt, and to each retry.
 pub(super) struct QueueDeadlines {
     /// The latest time at which the call can start, and still finish one attempt within its wait.
-    start_by: Instant,
-    /// If the call is still queued at this time, and there is an outage, the call fails.
-    fail_at: Instant,
-    /// When to recompute the [next step](Self::next_step).
+    urgent_at: Instant,
+    /// If the call is still queued at this time, and there is an outage, the call fails. A command
+    /// would only wait in the socket, ahead of the renewals.
+    fails_in_outage_at: Instant,
+    /// The end of the call's wait, or of the default wait if the call makes only one attempt.
+    ends_at: Instant,
+    /// When to call [`is_over`](Self::is_over) again.
     pub(super) check_at: Instant,
 }
 
-pub(super) enum Step {
-    Stay,
-    /// Start the call although no slot is free.
-    Start,
-    /// Fail the call without sending another command. During an outage, that command would only
-    /// wait in the socket, ahead of the renewals.
-    Fail,
-}
-
 impl QueueDeadlines {
-    /// Returns the time until the call has to start.
-    pub(super) const fn time_left(&self, now: Instant) -> std::time::Duration {
-        self.start_by.saturating_duration_since(now)
-    }
-
     /// Deadlines that never elapse, for a lock that is not being acquired.
-    pub(super) const ENDLESS: Self =
-        Self { start_by: Instant::MAX, fail_at: Instant::MAX, check_at: Instant::MAX };
+    pub(super) const ENDLESS: Self = Self {
+        urgent_at: Instant::MAX,
+        fails_in_outage_at: Instant::MAX,
+        ends_at: Instant::MAX,
+        check_at: Instant::MAX,
+    };
 
     pub(super) fn new(options: &Options, since: Instant, config: &Config) -> Self {
         let node_timeout = config.node_timeout();
         let wait = if options.max_wait().is_zero() { Options::WAIT } else { options.max_wait() };
-        let start_by = since.saturating_add(wait - node_timeout.min(wait / 2));
+        let urgent_at = since.saturating_add(wait - node_timeout.min(wait / 2));
 
-        // While the nodes are merely busy, a call stays queued until `start_by`. During an outage,
-        // it stays only as long as its attempts would have taken.
+        // While the nodes are merely busy, a call stays queued for its whole wait. During an
+        // outage, it stays only as long as its attempts would have taken.
         let in_outage = match options.attempts() {
             _ if !options.can_wait() => node_timeout,
             Some(attempts) => {
@@ -48,19 +43,26 @@ impl QueueDeadlines {
             }
             None => wait,
         };
-        let fail_at = since.saturating_add(in_outage.min(wait));
-        Self { start_by, fail_at, check_at: start_by.min(fail_at) }
+        let fails_in_outage_at = since.saturating_add(in_outage.min(wait));
+
+        let check_at = urgent_at.min(fails_in_outage_at);
+        Self { urgent_at, fails_in_outage_at, ends_at: since.saturating_add(wait), check_at }
     }
 
-    /// Decides what the queued call does next. `outage_at` is the earliest time at which the client
-    /// can detect an outage.
-    pub(super) fn next_step(&mut self, now: Instant, outage_at: Instant) -> Step {
-        if now < outage_at {
-            self.check_at = self.start_by.min(outage_at);
-            if now < self.start_by { Step::Stay } else { Step::Start }
-        } else {
-            self.check_at = self.fail_at;
-            if now < self.fail_at { Step::Stay } else { Step::Fail }
-        }
+    /// Returns the time until the call should start.
+    pub(super) const fn time_left(&self, now: Instant) -> Duration {
+        self.urgent_at.saturating_duration_since(now)
+    }
+
+    pub(super) fn is_urgent(&self, now: Instant) -> bool {
+        now >= self.urgent_at
+    }
+
+    /// Returns `true` if the call may not stay queued any longer. `outage_at` is the earliest time
+    /// at which the client can detect an outage.
+    pub(super) fn is_over(&mut self, now: Instant, outage_at: Instant) -> bool {
+        let over_at = self.fails_in_outage_at.max(outage_at).min(self.ends_at);
+        self.check_at = if self.is_urgent(now) { over_at } else { over_at.min(self.urgent_at) };
+        now >= over_at
     }
 }

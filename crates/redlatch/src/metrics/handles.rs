@@ -56,12 +56,8 @@ macro_rules! handles {
                 }
             }
 
-            pub(crate) fn increment(&self) {
-                $(#[cfg(feature = $feature)] self.$version.increment(1);)*
-            }
-
-            pub(crate) fn decrement(&self) {
-                $(#[cfg(feature = $feature)] self.$version.decrement(1);)*
+            pub(crate) fn add(&self, change: f64) {
+                $(#[cfg(feature = $feature)] self.$version.increment(change);)*
             }
 
             pub(crate) fn set(&self, value: f64) {

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use redlatch_core::wire::{Diagnosis, is_denied};
+use redlatch_core::load::Scope;
+use redlatch_core::wire::Diagnosis;
 use redlatch_types::redact;
 
 /// A human-readable error, without credentials, lock tokens or control characters.
@@ -13,6 +14,7 @@ pub(crate) struct NodeError {
     pub(crate) kind: NodeErrorKind,
     /// Whether the node denied access, so that a retry would get the same error.
     pub(crate) is_denied: bool,
+    pub(crate) scope: Scope,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,18 +43,22 @@ impl NodeError {
 
     pub(crate) fn same_server(other: Arc<str>) -> Self {
         let text = format!("is the same server as {other}; nodes must be independent servers");
-        Self { is_denied: true, ..Self::of_kind(NodeErrorKind::SameServer(other), &text) }
+        Self::of_kind(NodeErrorKind::SameServer(other), &text).denied_if(true)
     }
 
     /// Combines the errors of several failed attempts into one.
     pub(crate) fn joined(errors: &[Self]) -> Self {
         let texts: Vec<_> = errors.iter().map(|error| &*error.text).collect();
         let is_denied = !errors.is_empty() && errors.iter().all(|error| error.is_denied);
-        Self { is_denied, ..Self::new(texts.join("; ")) }
+        Self::new(texts.join("; ")).denied_if(is_denied)
+    }
+
+    fn denied_if(self, is_denied: bool) -> Self {
+        Self { is_denied, scope: if is_denied { Scope::OneLock } else { self.scope }, ..self }
     }
 
     pub(crate) fn of_kind(kind: NodeErrorKind, text: &str) -> Self {
-        Self { text: redact(text).into(), kind, is_denied: false }
+        Self { text: redact(text).into(), kind, is_denied: false, scope: Scope::AllLocks }
     }
 
     /// Converts an authentication error, and hides the password, which a server may echo.
@@ -126,7 +132,8 @@ impl From<&redis::RedisError> for NodeError {
             _ if error.is_timeout() => NodeErrorKind::TimedOut,
             _ => NodeErrorKind::Other,
         };
-        Self { is_denied: is_denied(text.as_bytes()), ..Self::of_kind(kind, text.trim()) }
+        let error = Self { scope: Scope::of(diagnosis), ..Self::of_kind(kind, text.trim()) };
+        error.denied_if(diagnosis.is_some_and(Diagnosis::is_lasting))
     }
 }
 

@@ -3,18 +3,31 @@
 //! The map is not used to route commands. If it is stale, a call merely waits in the queue of
 //! another shard.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use redis::Value;
 use redlatch_core::wire::slot;
+use tokio::sync::mpsc;
 
 use super::Node;
 use super::socket::Channel;
+use crate::clock;
 use crate::sync::lock;
+
+/// How old the map may get while the client takes locks.
+const MAX_AGE: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Slots {
+    map: SlotMap,
+    /// Tells the task of [`Node::follow_slots`] that the map is in use. Dropping it ends the task.
+    on_use: Option<mpsc::Sender<()>>,
+}
 
 /// The slot ranges in ascending order, each as its first slot and the number of its shard.
 #[derive(Default)]
-pub(super) struct SlotMap(Vec<(u16, usize)>);
+struct SlotMap(Vec<(u16, usize)>);
 
 impl SlotMap {
     /// Parses a reply to `CLUSTER SLOTS`. Shards are numbered from 1 in the order of their first
@@ -52,14 +65,41 @@ impl SlotMap {
 impl Node {
     /// Returns the number of the shard that owns `key`, or 0 if the node has no known shards.
     pub(crate) fn shard_of(&self, key: &[u8]) -> usize {
-        lock(&self.slots).shard_of(key)
+        let slots = lock(&self.slots);
+        if let Some(on_use) = &slots.on_use {
+            let _is_pending = on_use.try_send(());
+        }
+        slots.map.shard_of(key)
+    }
+
+    /// Reads the map again whenever it is used and old. redis-rs follows a slot that has moved
+    /// without telling us, so the calls for a new shard would fill the queue of their former shard.
+    pub(super) fn follow_slots(self: &Arc<Self>, channel: Weak<dyn Channel>) {
+        let (on_use, mut uses) = mpsc::channel(1);
+        lock(&self.slots).on_use = Some(on_use);
+
+        let node = Arc::downgrade(self);
+        tokio::spawn(async move {
+            let mut read_at = clock::now();
+            while uses.recv().await.is_some() {
+                if clock::now() < read_at.saturating_add(MAX_AGE) {
+                    continue;
+                }
+
+                let (Some(node), Some(channel)) = (node.upgrade(), channel.upgrade()) else {
+                    break;
+                };
+                let _is_late = clock::timeout(MAX_AGE, node.read_slots(&*channel)).await;
+                read_at = clock::now();
+            }
+        });
     }
 
     /// Reads the slot map. After a failure, the previous map stays.
     pub(super) async fn read_slots(&self, channel: &dyn Channel) {
         let reply = channel.send(Arc::new(redis::cmd("CLUSTER").arg("SLOTS").clone())).await;
         if let Some(map) = reply.ok().as_ref().and_then(SlotMap::parse) {
-            *lock(&self.slots) = map;
+            lock(&self.slots).map = map;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the load map (`tests/simulation/load_map`) against an `Endpoint` with byte streams.
+//! Runs the load map and its oracle (`tests/simulation/load_map`) against an `Endpoint` with byte streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,12 +8,17 @@ use redlatch_core::{Config, Event, Renewal, Retry, Ttl};
 use redlatch_node::{Node, Value, no_listener, resp};
 
 use crate::kernel::{Due, EPOCH_MS, Kernel};
-use crate::load_map::{self, CALL_TTL, Caller, DEADLINE, HOLDER_TTL, Network, Outcome, Plan};
+use crate::load_map::{self, CALL_TTL, Call, Caller, HOLDER_TTL, Network, Outcome, Plan};
 use crate::seed::first_seed;
 
 #[test]
 fn an_endpoint_passes_the_load_map() {
-    load_map::check(first_seed(), World::run);
+    load_map::check_map(first_seed(), World::run);
+}
+
+#[test]
+fn an_endpoint_fails_no_more_calls_than_with_a_fixed_window() {
+    load_map::check_oracle(first_seed(), World::run);
 }
 
 enum Own {
@@ -30,8 +35,9 @@ struct World {
     network: Network,
     nodes: Vec<Node>,
     opened_at: BTreeMap<ConnectionId, Duration>,
-    calls: Vec<(Duration, Caller)>,
+    calls: Vec<Call>,
     wait: Duration,
+    deadline: Duration,
     end: Duration,
     /// The number of each call that has not ended yet.
     running: BTreeMap<LockId, usize>,
@@ -40,7 +46,7 @@ struct World {
 }
 
 impl World {
-    fn run(Plan { network, calls, wait, end }: Plan) -> Vec<Outcome> {
+    fn run(Plan { network, calls, wait, deadline, end, .. }: Plan) -> Vec<Outcome> {
         let urls: Vec<_> = (0..network.nodes()).map(|node| format!("redis://n{node}:1")).collect();
         let mut world = Self {
             kernel: Kernel::new(first_seed()),
@@ -51,12 +57,13 @@ impl World {
             outcomes: vec![Outcome::default(); calls.len()],
             calls,
             wait,
+            deadline,
             end,
             running: BTreeMap::new(),
             granted: BTreeSet::new(),
         };
 
-        world.schedule(world.calls[0].0, Own::Call(0));
+        world.schedule(world.calls[0].at, Own::Call(0));
         while let Some((_, due)) = world.kernel.advance() {
             world.handle(due);
             world.drain();
@@ -70,8 +77,8 @@ impl World {
         match event {
             Own::Call(call) => {
                 self.call(call);
-                if let Some((at, _)) = self.calls.get(call + 1) {
-                    self.schedule(*at, Own::Call(call + 1));
+                if let Some(next) = self.calls.get(call + 1) {
+                    self.schedule(next.at, Own::Call(call + 1));
                 }
             }
             Own::Leave(lock) => {
@@ -84,20 +91,21 @@ impl World {
     }
 
     fn call(&mut self, call: usize) {
-        let (at, caller) = self.calls[call];
-        let (ttl, retry, leaves_at) = match caller {
-            Caller::Patient => (CALL_TTL, Retry::within(self.wait), None),
-            Caller::Impatient => (CALL_TTL, Retry::within(self.wait), Some(at + DEADLINE)),
-            Caller::NotWaiting => (CALL_TTL, Retry::never(), None),
-            Caller::Holder => (HOLDER_TTL, Retry::within(self.wait), Some(self.end)),
+        let Call { at, caller, name, is_shared } = self.calls[call];
+        let (ttl, leaves_at) = match caller {
+            Caller::Patient | Caller::Hurried | Caller::NotWaiting => (CALL_TTL, None),
+            Caller::Impatient => (CALL_TTL, Some(at + self.deadline)),
+            Caller::Holder => (HOLDER_TTL, Some(self.end)),
         };
+        let wait = caller.wait(self.wait, self.deadline);
+        let retry = if wait.is_zero() { Retry::never() } else { Retry::within(wait) };
         let config = Config::new(self.endpoint.quorum(), Ttl::new(ttl).expect("a ttl"));
         let config = config.expect("legal").with_renewal(Renewal::up_to(Duration::MAX));
 
-        let name = format!("order:{call}");
+        let name = format!("order:{name}");
         let random = [(); 16].map(|()| self.kernel.dice.next() as u8);
         let wall = Duration::from_millis(EPOCH_MS) + at;
-        let config = config.with_retry(retry);
+        let config = if is_shared { config.shared() } else { config }.with_retry(retry);
         let lock = self.endpoint.acquire(self.kernel.instant(), &name, config, random, wall);
 
         let lock = lock.expect("a valid name");
@@ -123,7 +131,7 @@ impl World {
                 Event::Granted(_) => {
                     self.granted.insert(lock);
                     self.outcomes[call].decided_at = self.now();
-                    if self.calls[call].1 != Caller::Holder {
+                    if self.calls[call].caller != Caller::Holder {
                         self.end_call(lock, true);
                     }
                 }

@@ -1,19 +1,27 @@
-//! The load map, for `../load.test.js`. Times are in ms.
+//! The load map and its oracle, for `../load.test.js`. Times are in ms.
 
+#[path = "../../load_map/delays.rs"]
+mod delays;
 #[path = "../../load_map/map.rs"]
 mod map;
 #[path = "../../load_map/network.rs"]
 mod network;
+#[path = "../../load_map/oracle.rs"]
+mod oracle;
+#[path = "../../load_map/plan.rs"]
+mod plan;
 
 use std::cell::RefCell;
 use std::time::Duration;
 
-use self::map::{CALL_TTL, DEADLINE, HOLDER_TTL, Map, Outcome, Plan};
+use self::map::Map;
 use self::network::{Network, Transit};
+use self::oracle::Oracle;
+use self::plan::{CALL_TTL, Call, Caller, HOLDER_TTL, Outcome, Plan, Suite};
 use crate::{BUFFER, output};
 
 thread_local! {
-    static MAP: RefCell<Option<Map>> = RefCell::default();
+    static SUITE: RefCell<Option<Box<dyn Suite>>> = RefCell::default();
     /// The state of the running plan.
     static NETWORK: RefCell<Option<Network>> = RefCell::default();
     static OUTCOMES: RefCell<Vec<Outcome>> = RefCell::default();
@@ -22,28 +30,37 @@ thread_local! {
 /// Selects the cells that the buffer names.
 #[unsafe(no_mangle)]
 extern "C" fn start_map(seed: f64) {
-    MAP.set(Some(Map::new(seed as u64, &String::from_utf8_lossy(&BUFFER.take()))));
+    SUITE.set(Some(Box::new(Map::new(seed as u64, &String::from_utf8_lossy(&BUFFER.take())))));
+}
+
+/// Selects the situations that the buffer names.
+#[unsafe(no_mangle)]
+extern "C" fn start_oracle(seed: f64) {
+    SUITE.set(Some(Box::new(Oracle::new(seed as u64, &String::from_utf8_lossy(&BUFFER.take())))));
 }
 
 /// Outputs the next plan, or `null`.
 #[unsafe(no_mangle)]
 extern "C" fn next_plan() -> usize {
-    let Some(Plan { network, calls, wait, end }) = MAP.with_borrow(|map| map.as_ref()?.plan())
-    else {
+    let Some(plan) = SUITE.with_borrow(|suite| suite.as_ref()?.plan()) else {
         return output("null".into());
     };
+    let Plan { network, calls, wait, deadline, end, has_fixed_window } = plan;
 
     let nodes = network.nodes();
     NETWORK.set(Some(network));
     OUTCOMES.set(vec![Outcome::default(); calls.len()]);
 
-    let calls = calls.iter().map(|(at, caller)| format!(r#"[{},"{caller:?}"]"#, millis(*at)));
+    let calls = calls.into_iter().map(|Call { at, caller, name, is_shared }| {
+        let ttl = if caller == Caller::Holder { HOLDER_TTL } else { CALL_TTL };
+        let [at, ttl, wait] = [at, ttl, caller.wait(wait, deadline)].map(millis);
+        format!(r#"[{at},"{caller:?}",{name},{is_shared},{ttl},{wait}]"#)
+    });
     let calls = calls.collect::<Vec<_>>().join(",");
-    let [call_ttl, holder_ttl, deadline, wait, end] =
-        [CALL_TTL, HOLDER_TTL, DEADLINE, wait, end].map(millis);
+    let [deadline, end] = [deadline, end].map(millis);
     output(format!(
-        r#"{{"nodes":{nodes},"calls":[{calls}],"callTtl":{call_ttl},"holderTtl":{holder_ttl},
-            "deadline":{deadline},"wait":{wait},"end":{end}}}"#
+        r#"{{"nodes":{nodes},"calls":[{calls}],"deadline":{deadline},"end":{end},
+            "hasFixedWindow":{has_fixed_window}}}"#
     ))
 }
 
@@ -71,13 +88,13 @@ extern "C" fn note_outcome(call: usize, decided_at: f64, is_ok: bool) {
 /// Outputs the verdict on the running plan.
 #[unsafe(no_mangle)]
 extern "C" fn judge_plan() -> usize {
-    let verdict = MAP.with_borrow_mut(|map| Some(map.as_mut()?.judge(&OUTCOMES.take())));
+    let verdict = SUITE.with_borrow_mut(|suite| Some(suite.as_mut()?.judge(&OUTCOMES.take())));
     output(format!("{:?}", verdict.unwrap_or_default()))
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn failed_cells() -> usize {
-    output(format!("{:?}", MAP.take().map(|map| map.failed).unwrap_or_default()))
+extern "C" fn failures() -> usize {
+    output(format!("{:?}", SUITE.take().map(|suite| suite.failures()).unwrap_or_default()))
 }
 
 fn millis(time: Duration) -> f64 {

@@ -22,7 +22,7 @@ use super::{Endpoint, Entry, note_cold};
 use crate::embed::error::{Error, Failure};
 use crate::embed::ids::LockId;
 use crate::embed::local_queues::LocalQueues;
-use crate::load::{self, Lane, Link, SWEEP_INTERVAL, Slot, SlotUse, Ticket, Window};
+use crate::load::{self, Lane, Link, SWEEP_INTERVAL, Slot, SlotUse, Ticket, Wanted, Window};
 use crate::{Cause, Config, Event, Instant, Proposal, Session, Tally};
 
 pub(super) struct Admission {
@@ -91,7 +91,12 @@ impl Admission {
 
     /// Returns the timeout of a lock that is in a local queue or queued for a slot. For any other
     /// lock, returns `None`, and its session's timeout applies.
-    pub(super) fn timeout_of(&mut self, lock: LockId, entry: &Entry) -> Option<Instant> {
+    pub(super) fn timeout_of(
+        &mut self,
+        now: Instant,
+        lock: LockId,
+        entry: &Entry,
+    ) -> Option<Instant> {
         match entry.call {
             Some(Call { place: Place::InLocalQueue, arrived_at, .. }) => {
                 Some(entry.session.config().retry().wait_deadline(arrived_at))
@@ -104,7 +109,7 @@ impl Admission {
                 // Remove the lock from the slot queue, if it is still there. That happens when the
                 // nodes have reserved the key for it: a reservation is brief, so the lock has
                 // started its attempt without waiting for a slot.
-                self.dequeue(lock);
+                self.dequeue(now, lock);
                 None
             }
         }
@@ -131,21 +136,22 @@ impl Admission {
 
     fn enqueue(&mut self, now: Instant, lane: Lane, lock: LockId, entry: &Entry) {
         self.free_slot(lock);
-        self.dequeue(lock);
+        self.dequeue(now, lock);
 
         if let Some(slot) = self.window.try_take(now, lane) {
             self.slots.insert(lock, slot);
             return self.admitted.push_back(lock);
         }
 
-        let hash = load::hash([entry.key.as_bytes()]);
-        let wait = entry.session.config().retry().wait();
-        self.tickets.insert(lock, self.window.push(now, lane, hash, wait, lock));
+        let config = entry.session.config();
+        let wanted =
+            Wanted { lock: load::hash([entry.key.as_bytes()]), is_shared: config.is_shared() };
+        self.tickets.insert(lock, self.window.push(now, lane, wanted, config.retry().wait(), lock));
     }
 
-    fn dequeue(&mut self, lock: LockId) {
+    fn dequeue(&mut self, now: Instant, lock: LockId) {
         if let Some(ticket) = self.tickets.remove(&lock) {
-            self.window.remove(ticket);
+            self.window.remove(now, ticket);
         }
     }
 
@@ -208,7 +214,7 @@ impl Endpoint {
     /// Removes a decided or cancelled acquire from the slot queue and from its local queue. If it
     /// was the first local waiter, the next one queues for a slot.
     pub(super) fn withdraw(&mut self, lock: LockId, key: &str) {
-        self.admission.dequeue(lock);
+        self.admission.dequeue(self.now, lock);
 
         if let Some(next) = self.admission.local_queues.leave(key, lock) {
             self.move_before_window(next);
@@ -260,10 +266,10 @@ impl Endpoint {
     pub(super) fn note_verdict(&mut self, lock: LockId, entry: &Entry, cause: Option<Cause>) {
         let admission = &mut self.admission;
         match cause {
-            // The attempt was cut short, so take no latency sample. Keep the slot, which the lock
-            // still needs to release its keys.
-            Some(Cause::Cancelled | Cause::DeadlineExceeded) => {}
-            Some(Cause::NoQuorum) if load::has_met_outage(&entry.session, Failure::text) => {
+            // The attempt was cut short. It keeps its slot until `settle` sees the replies.
+            Some(Cause::Cancelled) => {}
+            Some(Cause::DeadlineExceeded) => admission.window.on_abandoned(),
+            Some(Cause::NoQuorum) if load::has_met_outage(&entry.session, Failure::scope) => {
                 admission.local_queues.set_held(&entry.key, false);
                 if let Some(slot) = admission.slots.remove(&lock) {
                     admission.window.on_failure(
@@ -333,7 +339,7 @@ impl Endpoint {
 
             let Some(call) = &entry.call else {
                 if config.retry().is_counted() {
-                    self.admission.dequeue(lock);
+                    self.admission.dequeue(self.now, lock);
                     self.admission.admitted.push_back(lock);
                 }
                 continue;

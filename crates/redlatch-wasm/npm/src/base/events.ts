@@ -44,7 +44,14 @@ export function warnOnce(text: string): void {
 
 /** The name of an event. Its channel is `redlatch:` followed by this name. */
 export type EventName =
-    "acquired" | "contended" | "at-risk" | "lost" | "released" | "not-marked" | "other-permits";
+    | "acquired"
+    | "contended"
+    | "at-risk"
+    | "lost"
+    | "released"
+    | "not-marked"
+    | "other-permits"
+    | "window";
 
 const channels: { [event: string]: Channel | undefined } = {};
 

@@ -20,7 +20,7 @@ import type { Hold } from "../lock/hold.js";
 import { LockLoop } from "../lock/loop.js";
 import { checkServers, needsServerCheck } from "../quorum/lists.js";
 import { noQuorum } from "../quorum/votes.js";
-import type { Admission } from "../quorum/window.js";
+import type { Admission, Wanted } from "../quorum/window.js";
 
 /**
  * Normally the next call in a line starts when its predecessor releases the lock. Once in this many
@@ -101,7 +101,7 @@ class Ticket {
         const maxOutage = extras.maxOutage ?? this.#maxOutage();
         return context.windows
             .of(names)
-            .enter(lane, this.#lineKey, maxOutage, extras.beginBy, this.#signal);
+            .enter(lane, this.#wanted, maxOutage, extras.beginBy, this.#signal);
     }
 
     /** Returns `false` if the call has to wait behind another one. */
@@ -138,7 +138,7 @@ class Ticket {
         const { context, names } = this.#call;
         return context.windows
             .of(names)
-            .enter(Lane.Retry, this.#lineKey, this.#remainingWait, undefined, this.#signal);
+            .enter(Lane.Retry, this.#wanted, this.#remainingWait, undefined, this.#signal);
     }
 
     /**
@@ -171,6 +171,10 @@ class Ticket {
         context.handOvers += 1;
         if (context.handOvers % FAIRNESS_INTERVAL === 0) lines.leave(line);
         else lifetime.afterHold(() => lines.leave(line));
+    }
+
+    get #wanted(): Wanted {
+        return { lock: this.#lineKey, isShared: this.#call.options.shared === true };
     }
 
     #maxOutage(): number {

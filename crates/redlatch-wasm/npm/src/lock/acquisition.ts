@@ -138,9 +138,9 @@ export class Acquisition implements Waiter {
         if (!error) return;
         if (this.#hasSpentDefaultBudget()) noteSpentBudget(error);
 
-        // Report the attempt to admission control, unless the wait's deadline cut it short. Such an
-        // attempt says nothing about how fast the nodes reply.
-        if (kind !== EventKind.FailedDeadline) this.#noteVerdict(votes);
+        // An attempt that was cut short keeps its slot until its replies have arrived.
+        if (kind === EventKind.FailedDeadline) attempts.cancel();
+        else this.#noteVerdict(votes);
         this.#fail(error);
     }
 

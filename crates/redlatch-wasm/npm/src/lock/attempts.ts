@@ -8,6 +8,9 @@ import type { Vote } from "../base/error.js";
 import type { Admission, Slot, Window } from "../quorum/window.js";
 import type { Call } from "./call.js";
 
+/** Retries keep no order for each lock. */
+const ANY_LOCK = { lock: "", isShared: false };
+
 export class Attempts {
     readonly #call: Call;
     readonly #deadline: number;
@@ -62,7 +65,7 @@ export class Attempts {
         this.#freeSlot();
     }
 
-    /** Ends the acquire, because its caller has cancelled it. */
+    /** Ends the acquire, because its caller has cancelled it, or its wait has ended. */
     cancel(): void {
         this.#window.noteAbandoned();
         this.end();
@@ -103,7 +106,8 @@ export class Attempts {
 
         this.#delayedWake = wake;
         const { context, names } = this.#call;
-        const admission = context.windows.of(names).enter(Lane.Retry, "", Infinity, this.#deadline);
+        const window = context.windows.of(names);
+        const admission = window.enter(Lane.Retry, ANY_LOCK, Infinity, this.#deadline);
         if (admission instanceof Promise) void admission.then(proceed);
         else proceed(admission);
     }

@@ -9,7 +9,7 @@ import {
 } from "../base/error.js";
 import { warn } from "../base/events.js";
 import { nodeError, timeoutError, unexpectedReplyError } from "../base/node-error.js";
-import { encode, encodeAll } from "../base/text.js";
+import { encode } from "../base/text.js";
 import { type Core, withOutput } from "../base/wasm.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "./context.js";
@@ -50,6 +50,8 @@ interface Diagnosis {
     readonly advice: string | undefined;
     readonly adviceForDropIn: string | undefined;
     readonly isTransient: boolean;
+    /** `false` if the node may still serve other locks. */
+    readonly affectsAllLocks: boolean;
 }
 
 /**
@@ -66,8 +68,10 @@ export function diagnose(core: Core, error: NodeError): Diagnosis {
     const [failure, texts] = withOutput((output) => core.diagnose(output, bytes));
     const [advice, adviceForDropIn] = texts ?? [];
     const isTransient = core.is_passing(bytes);
-    latest = { words, diagnosis: { failure, advice, adviceForDropIn, isTransient } };
-    return latest.diagnosis;
+    const affectsAllLocks = core.affects_all_locks(bytes);
+    const diagnosis = { failure, advice, adviceForDropIn, isTransient, affectsAllLocks };
+    latest = { words, diagnosis };
+    return diagnosis;
 }
 
 function errorTextOf({ code = "", message }: NodeError): string {
@@ -95,7 +99,8 @@ export function denialOf(core: Core, votes: readonly Vote[]): Failure | undefine
 
 /** Returns `true` if too few nodes replied to an attempt. */
 export function isOutage(core: Core, votes: readonly Vote[]): boolean {
-    return core.is_outage(encodeAll(votes.map(({ error }) => error && errorTextOf(error))));
+    const unavailable = votes.filter(({ error }) => error && diagnose(core, error).affectsAllLocks);
+    return 2 * unavailable.length >= votes.length;
 }
 
 /** Returns `true` if the node may have the key of an acquire that failed. */

@@ -13,6 +13,7 @@ import {
     WindowInput,
 } from "../base/constants.js";
 import type { Vote } from "../base/error.js";
+import { publish } from "../base/events.js";
 import type { Signal } from "../base/node.js";
 import type { Core } from "../base/wasm.js";
 
@@ -33,10 +34,18 @@ export interface Admission {
     readonly votes?: readonly Vote[];
 }
 
-/** @internal */
-interface Waiter {
-    readonly lane: Lane;
+/**
+ * The lock that a call wants. Calls for one lock keep their order, unless both are readers.
+ * @internal
+ */
+export interface Wanted {
     readonly lock: string;
+    readonly isShared: boolean;
+}
+
+/** @internal */
+interface Waiter extends Wanted {
+    readonly lane: Lane;
     readonly queuedAt: number;
     /** From this time on, no other call may overtake it. */
     readonly dueAt: number;
@@ -74,11 +83,11 @@ export class Window {
     readonly #used: [number, number] = [0, 0];
 
     readonly #lanes = [new Queue(), new Queue()] as const;
-    /** The number of queued first attempts for each lock that has any. */
-    readonly #perLock = new Map<string, number>();
+    /** The number of queued first attempts of each lock's writers, and of its readers. */
+    readonly #perLock = [new Map<string, number>(), new Map<string, number>()] as const;
     /**
      * The calls that may overtake older calls, oldest first. A recently queued first attempt
-     * qualifies if no other first attempt for the same lock was queued ahead of it. Calls are added
+     * qualifies if no first attempt that conflicts with it was queued ahead of it. Calls are added
      * only while `#isAbandoned` is set. An entry may be stale: its call may have left the queue.
      */
     #fresh: Waiter[] = [];
@@ -88,6 +97,8 @@ export class Window {
      */
     #isAbandoned = false;
     #timer: Timer | undefined;
+    /** Whether the latest event has reported a queue, so that another has to report its end. */
+    #hasPublished = false;
     /**
      * The votes of the latest attempt that failed because too few nodes replied. Queued calls
      * report them if the outage ends their wait.
@@ -108,13 +119,13 @@ export class Window {
     }
 
     /**
-     * Takes a slot for a call of this `lock`, and waits if none is free. The wait ends without a
+     * Takes a slot for a call, and waits if none is free. The wait ends without a
      * slot at the `deadline`, when the signal aborts, or when the nodes have been unavailable for
      * `maxOutage` ms. Even with a later `deadline`, the wait lasts at most `MAX_ADMISSION` ms.
      */
     enter(
         lane: Lane,
-        lock: string,
+        { lock, isShared }: Wanted,
         maxOutage: number,
         deadline = Infinity,
         signal?: Signal,
@@ -127,6 +138,7 @@ export class Window {
             const waiter: Waiter = {
                 lane,
                 lock,
+                isShared,
                 queuedAt: now,
                 dueAt: now + this.#core.max_overtaken(Math.min(maxOutage, deadline - now)),
                 outageBefore: this.#core.outage_time(this.#id, now),
@@ -151,8 +163,7 @@ export class Window {
         nodeTimeout: number,
         outageVotes?: readonly Vote[],
     ): void {
-        const isLimited = this.#lanes[Lane.First].size > 0;
-        const reply = isLimited ? WindowInput.LimitedReply : WindowInput.Reply;
+        const reply = this.#hasQueue ? WindowInput.LimitedReply : WindowInput.Reply;
 
         this.#hasFailed = outageVotes !== undefined;
         this.#outageVotes = outageVotes ?? this.#outageVotes;
@@ -164,11 +175,11 @@ export class Window {
         if (this.#hasFailed) this.#input(WindowInput.LateReply, nodeTimeout);
     }
 
-    /** Records that a caller has cancelled its acquire. */
+    /** Records that a caller has cancelled its acquire, or that its wait has cut it short. */
     noteAbandoned(): void {
-        if (!this.#hasQueue) return;
-        this.#isAbandoned = true;
         this.#input(WindowInput.Abandoned);
+        if (this.#hasQueue) this.#isAbandoned = true;
+        else this.#input(WindowInput.Drained);
     }
 
     /** Gives a slot back, and passes the free slots to queued calls. */
@@ -190,9 +201,8 @@ export class Window {
 
         const isFirst = lane === Lane.First;
         if (isFirst && this.#inFlight < this.#limit) return true;
-        return (
-            this.#core.next_call(this.#id, ...this.#used, isFirst, !isFirst, false) !== Pick.Nothing
-        );
+        const pick = this.#core.next_call(this.#id, ...this.#used, +isFirst, +!isFirst, 0, 0);
+        return pick !== Pick.Nothing;
     }
 
     #take(lane: Lane): Slot {
@@ -210,9 +220,18 @@ export class Window {
         this.#lanes[waiter.lane].add(waiter);
         if (waiter.lane !== Lane.First) return;
 
-        const ahead = this.#perLock.get(waiter.lock) ?? 0;
-        this.#perLock.set(waiter.lock, ahead + 1);
-        if (ahead === 0 && this.#isAbandoned) this.#fresh.push(waiter);
+        const [writers, readers] = this.#perLock;
+        const hasConflict =
+            writers.has(waiter.lock) || (!waiter.isShared && readers.has(waiter.lock));
+        if (this.#isAbandoned && !hasConflict) this.#fresh.push(waiter);
+        this.#count(waiter, 1);
+    }
+
+    #count({ lock, isShared }: Wanted, change: number): void {
+        const counts = this.#perLock[isShared ? 1 : 0];
+        const count = (counts.get(lock) ?? 0) + change;
+        if (count > 0) counts.set(lock, count);
+        else counts.delete(lock);
     }
 
     #admit(): void {
@@ -230,14 +249,18 @@ export class Window {
      * Returns the queued call that should get the next slot, or `undefined` if none may start now.
      */
     #next(now: number): Waiter | undefined {
-        const [first, retry] = [this.#lanes[Lane.First].oldest, this.#lanes[Lane.Retry].oldest];
-        const isAnyDue = now >= Math.min(first?.dueAt ?? Infinity, retry?.dueAt ?? Infinity);
+        const [firsts, retries] = this.#lanes;
+        const first = firsts.oldest;
+        const retry = retries.oldest;
+        const due = (retry && (!first || retry.dueAt < first.dueAt) ? retry : first) as Waiter;
 
         const fresh = this.#fresh;
         while (fresh.length > 0 && !this.#isFresh(fresh.at(-1) as Waiter, now)) fresh.pop();
-        const mayOvertake = fresh.length > 0 && !isAnyDue;
+        const age = now - due.queuedAt;
+        const slack = fresh.length > 0 ? Math.max(due.dueAt - now, 0) : 0;
 
-        switch (this.#core.next_call(this.#id, ...this.#used, !!first, !!retry, mayOvertake)) {
+        const queued = [firsts.size, retries.size] as const;
+        switch (this.#core.next_call(this.#id, ...this.#used, ...queued, age, slack)) {
             case Pick.OldestFirst:
                 return first;
             case Pick.OldestRetry:
@@ -252,23 +275,28 @@ export class Window {
     }
 
     #dismiss(waiter: Waiter, admission: Admission): void {
-        const { lane, lock } = waiter;
-        this.#lanes[lane].delete(waiter);
-        if (lane === Lane.First) {
-            const others = (this.#perLock.get(lock) as number) - 1;
-            if (others > 0) this.#perLock.set(lock, others);
-            else this.#perLock.delete(lock);
+        this.#lanes[waiter.lane].delete(waiter);
+        if (waiter.lane === Lane.First) {
+            this.#count(waiter, -1);
+            if (!admission.slot) this.#input(WindowInput.Left, 0, waiter.queuedAt);
         }
 
         if (!this.#hasQueue) {
             clearTimeout(this.#timer);
-            if (this.#isAbandoned) this.#input(WindowInput.Drained);
+            this.#input(WindowInput.Drained);
+            if (this.#hasPublished) this.#publish();
             this.#isAbandoned = false;
             this.#fresh = [];
         }
 
         waiter.forgetSignal();
         waiter.resolve(admission);
+    }
+
+    #publish(): void {
+        const queued = this.#lanes[Lane.First].size + this.#lanes[Lane.Retry].size;
+        this.#hasPublished = queued > 0;
+        publish("window", () => ({ size: this.#limit, queued }));
     }
 
     /**
@@ -278,6 +306,7 @@ export class Window {
     #sweepSoon(): void {
         this.#timer = wakeAfter(SWEEP_INTERVAL, () => {
             this.#sweepSoon();
+            this.#publish();
 
             const now = this.#clock.performance();
             const totalOutage = this.#core.outage_time(this.#id, now);

@@ -1,5 +1,6 @@
 //! Adds advice to the errors from each step of connecting.
 
+use redlatch_core::load::Scope;
 use std::time::Duration;
 
 use redlatch_core::connecting::{
@@ -22,7 +23,7 @@ pub(super) enum Step {
 pub(super) fn of_timeout(wait: Option<String>) -> NodeError {
     let Some(wait) = wait else { return NodeError::new(Vote::TIMED_OUT) };
     let text = format!("{}, {wait}", Vote::TIMED_OUT);
-    NodeError { text, is_denied: false, is_disconnection: false }
+    NodeError { text, is_denied: false, scope: Scope::AllLocks, is_disconnection: false }
 }
 
 /// Names the handshake that is still pending, and its likely cause.

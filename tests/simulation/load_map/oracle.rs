@@ -1,0 +1,247 @@
+//! The oracle: admission control must not fail calls that succeed without it.
+//!
+//! A seed draws situations, and each runs twice: first with a window that is fixed at its maximum
+//! and a FIFO queue, then with the policy. Wherever the first run fails no call and loses no lock,
+//! the second may fail at most 1 call in 200, and lose no lock.
+//!
+//! `REDLATCH_LOAD_ORACLE` selects the situations: `300` runs that many, and `#17` only that one.
+
+use std::fmt;
+use std::ops::Range;
+use std::time::Duration;
+
+use fastrand::Rng;
+use redlatch_core::load::MAX_ATTEMPTS_IN_FLIGHT;
+
+use super::delays::{Delays, Wave};
+use super::network::{Link, Network};
+use super::plan::{Caller, Names, Outcome, Plan, Suite, arrivals, pick};
+
+const SITUATIONS: u64 = 40;
+const MIN_CALLS: u32 = 2_000;
+/// The policy may fail one call in this many.
+const TOLERANCE: usize = 200;
+/// Round trips reach this length, which leaves a tenth of the node timeout.
+const MAX_TRIP_MS: u64 = 450;
+/// The load starts when the holders have their locks.
+const START: Duration = Duration::from_secs(3);
+/// Higher rates would only make the runs slow.
+const MAX_RATE: f64 = 2_500.0;
+
+pub(crate) struct Oracle {
+    seed: u64,
+    /// The numbers of the remaining situations.
+    numbers: Range<u64>,
+    /// Whether the current situation has passed with the fixed window.
+    is_feasible: bool,
+    drawn: usize,
+    compared: usize,
+    failures: Vec<String>,
+}
+
+struct Situation {
+    link: Link,
+    delays: Delays,
+    load: Load,
+    names: Names,
+    /// Successive calls cycle through these.
+    callers: &'static [Caller],
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Load {
+    /// The rate rises for `rise`, and then stays at `per_second`.
+    Steady { per_second: u32, rise: Duration },
+    /// Bursts on a client that otherwise makes two calls a second.
+    Bursts { calls: u32 },
+}
+
+impl Oracle {
+    /// `selection` is the value of `REDLATCH_LOAD_ORACLE`.
+    pub(crate) fn new(seed: u64, selection: &str) -> Self {
+        let parse = |number: &str| number.parse().expect("REDLATCH_LOAD_ORACLE has a number");
+        let numbers = match selection.strip_prefix('#') {
+            Some(number) => parse(number)..parse(number) + 1,
+            None if selection.is_empty() => 0..SITUATIONS,
+            None => 0..parse(selection),
+        };
+
+        let drawn = numbers.clone().count();
+        Self { seed, numbers, is_feasible: false, drawn, compared: 0, failures: Vec::new() }
+    }
+
+    fn situation(&self) -> Situation {
+        Situation::draw(&mut Rng::with_seed(self.seed << 20 | self.numbers.start))
+    }
+}
+
+impl Suite for Oracle {
+    fn plan(&self) -> Option<Plan> {
+        let has_fixed_window = !self.is_feasible;
+        (!self.numbers.is_empty()).then(|| Plan { has_fixed_window, ..self.situation().plan() })
+    }
+
+    fn judge(&mut self, outcomes: &[Outcome]) -> String {
+        let situation = self.situation();
+        let calls = situation.plan().calls;
+        assert_eq!(calls.len(), outcomes.len());
+
+        let failed = || calls.iter().zip(outcomes).filter(|(_, outcome)| !outcome.is_ok);
+        let lost = failed().filter(|(call, _)| call.caller == Caller::Holder).count();
+        let failed = failed().count();
+
+        let is_comparison = self.is_feasible;
+        let has_passed = lost == 0 && failed * TOLERANCE <= calls.len();
+        let verdict = match (is_comparison, has_passed) {
+            (false, _) => "fixed window",
+            (true, true) => "ok",
+            (true, false) => "FAILED",
+        };
+        let (number, total) = (self.numbers.start, calls.len());
+        let line =
+            format!("#{number} {situation}: {verdict}, {failed} of {total} failed, {lost} lost");
+
+        if is_comparison {
+            self.compared += 1;
+            self.failures.extend((!has_passed).then(|| line.clone()));
+        }
+        self.is_feasible = !is_comparison && failed == 0;
+        if !self.is_feasible {
+            self.numbers.start += 1;
+        }
+        line
+    }
+
+    fn failures(&self) -> Vec<String> {
+        let mut failures = self.failures.clone();
+        if self.compared < self.drawn / 8 {
+            let Self { compared, drawn, .. } = self;
+            failures.push(format!("the fixed window passed only {compared} of {drawn} situations"));
+        }
+        failures
+    }
+}
+
+impl Situation {
+    fn draw(random: &mut Rng) -> Self {
+        use Caller::{Hurried, Impatient, Patient};
+
+        let trip_ms = pick(random, &[1, 5, 30, 80, 150, 250, 300]);
+        let link = Link {
+            round_trip: Duration::from_millis(trip_ms),
+            nodes: pick(random, &[1, 1, 3]),
+            bytes_per_second: pick(random, &[100_000, 200_000, 1_000_000, 100_000_000]),
+        };
+        let delays = draw_delays(random, link.nodes, MAX_TRIP_MS - trip_ms);
+        let load = Load::draw(random, capacity(link, &delays));
+
+        let hot = Names::Hot(Duration::from_millis(random.u64(200..2_000)));
+        let names = pick(random, &[Names::Distinct, Names::Distinct, hot, Names::Readers]);
+        let callers: [&[Caller]; 6] = [
+            &[Impatient],
+            &[Impatient],
+            &[Hurried],
+            &[Patient],
+            &[Patient, Impatient],
+            &[Patient, Hurried, Impatient],
+        ];
+        Self { link, delays, load, names, callers: pick(random, &callers) }
+    }
+
+    fn plan(&self) -> Plan {
+        let starts = self.load.starts();
+        let end = starts.iter().max().map_or(START, |last| START + *last);
+
+        let starts = starts.into_iter().map(|at| self.delays.after_stall(START + at));
+        let calls = starts.zip(self.callers.iter().copied().cycle());
+        let network = Network::new(self.link, None).with_delays(self.delays.clone());
+        Plan::new(network, calls, self.names, end)
+    }
+}
+
+/// Draws delays that together lengthen a majority's round trip by at most `spare_ms`.
+fn draw_delays(random: &mut Rng, nodes: usize, mut spare_ms: u64) -> Delays {
+    let mut delays = Delays { seed: random.u32(..).into(), ..Delays::default() };
+    let mut take = |random: &mut Rng| {
+        let millis = random.u64(..=spare_ms);
+        spare_ms -= millis;
+        Duration::from_millis(millis)
+    };
+
+    if nodes > 1 && random.bool() {
+        delays.distance = take(random);
+    }
+
+    // Latency varies from call to call, in phases, and in steps that last.
+    let mut periods_ms = [1..2, 50..500, 2_000..8_000];
+    periods_ms.rotate_left(random.u32(..3) as usize);
+    for period_ms in periods_ms {
+        if random.u32(..5) < 2 {
+            let period = Duration::from_millis(random.u64(period_ms));
+            delays.waves.push(Wave { period, longest: take(random) });
+        }
+    }
+
+    // A busy event loop, or rare pauses, some of which exceed the node timeout.
+    let (period_ms, longest_ms) = pick(random, &[(200, 200), (1_000, 400), (4_000, 900)]);
+    let [period, longest] = [period_ms, longest_ms].map(Duration::from_millis);
+    delays.stalls = (random.u32(..4) == 0).then_some(Wave { period, longest });
+    delays
+}
+
+/// Estimates how many calls a second the link and a full window carry.
+fn capacity(link: Link, delays: &Delays) -> f64 {
+    /// An acquire and its release.
+    const BYTES_PER_CALL: f64 = 480.0;
+
+    let mean_wave: Duration = delays.waves.iter().map(|wave| wave.longest / 2).sum();
+    let trip = link.round_trip + delays.distance + mean_wave;
+    let of_window = f64::from(MAX_ATTEMPTS_IN_FLIGHT) / trip.as_secs_f64();
+    of_window.min(f64::from(link.bytes_per_second) / BYTES_PER_CALL)
+}
+
+impl Load {
+    /// Draws up to twice the `capacity`. Low loads are more likely, because the fixed window fails
+    /// most of the high ones, which then show nothing.
+    fn draw(random: &mut Rng, capacity: f64) -> Self {
+        let share = 0.1 + 1.9 * random.f64().powi(3);
+        let calls = (capacity * share).min(MAX_RATE) as u32;
+
+        if random.u32(..3) == 0 {
+            Self::Bursts { calls: calls.max(100) }
+        } else {
+            let rise = Duration::from_secs(pick(random, &[0, 2, 4]));
+            Self::Steady { per_second: calls.max(50), rise }
+        }
+    }
+
+    /// Returns when the calls start, after [`START`].
+    fn starts(self) -> Vec<Duration> {
+        /// Long enough for a step, and for several phases.
+        const MIN_LENGTH: Duration = Duration::from_secs(6);
+        const BURST_INTERVAL: Duration = Duration::from_millis(4_700);
+
+        match self {
+            Self::Steady { per_second, rise } => {
+                let numbered = arrivals(per_second.into(), rise).zip(0..);
+                let is_needed = |(at, number): &_| *number < MIN_CALLS || *at < MIN_LENGTH;
+                numbered.take_while(is_needed).map(|(at, _)| at).collect()
+            }
+            Self::Bursts { calls } => {
+                let count = MIN_CALLS.div_ceil(calls);
+                let quiet = arrivals(2.0, Duration::ZERO);
+                let quiet = quiet.take_while(|at| *at < BURST_INTERVAL * count);
+
+                let burst = |number| std::iter::repeat_n(BURST_INTERVAL * number, calls as usize);
+                quiet.chain((1..=count).flat_map(burst)).collect()
+            }
+        }
+    }
+}
+
+impl fmt::Display for Situation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { link, delays, load, names, callers } = self;
+        write!(f, "{link}{delays}, {load:?}, {names:?}, {callers:?}")
+    }
+}
