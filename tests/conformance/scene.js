@@ -181,6 +181,18 @@ export class Scene {
         for (const node of NODES) this.#relays[node].refuse = nodes.includes(node) ? refuse : undefined;
     }
 
+    /** This node closes its connections, and then so many new ones, as a proxy that restarts. */
+    interrupt(node, refusals) {
+        const relay = this.#relays[node];
+        let left = refusals;
+        relay.refuse = (client) => {
+            client.destroy();
+            left -= 1;
+            if (left === 0) relay.refuse = undefined;
+        };
+        for (const route of relay.routes) route.client.destroy();
+    }
+
     /** The nodes know no script by its SHA, or only lack the script of this command. */
     forgetScripts(command) {
         this.#lacksScripts = command ? commands[command] : /^/;

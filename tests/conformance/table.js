@@ -22,6 +22,7 @@ const MAJORITY = [0, 1];
 // Steps. Those without nodes concern all three.
 const key = (content, nodes, ttl) => (scene) => scene.set(content, nodes, ttl);
 const down = (...nodes) => (scene) => scene.cut(nodes);
+const interrupted = (node) => (scene) => scene.interrupt(node, 3);
 const hung = (node) => (scene) => scene.silence(node);
 const user = (rights) => (scene) => scene.logIn(rights);
 const wrongPassword = (scene) => scene.logIn("+@all ~* &*", "wrong");
@@ -135,6 +136,14 @@ export const table = {
         "a waiter gets a lock that expires": { given: [key("lock", undefined, 500)], call: { ...lock, wait: 20_000 }, outcome: "ran" },
         "one node may be down": { given: [down(0)], call: lock, outcome: "ran" },
         "two may not": { given: [down(0, 1)], call: lock, outcome: "outage", leaves: all("free") },
+        "a release waits for a node that refuses connections, if another has been down all along": {
+            given: [down(2)],
+            call: { ...lock, exits: true },
+            work: [interrupted(0)],
+            outcome: "ran",
+            leaves: all("free"),
+            except: withoutOwnConnections,
+        },
         "a wrong password ends the wait": { given: [wrongPassword], call: { ...lock, wait: HOUR }, outcome: "denied" },
         "so do scripts that the user may not send": { given: [withoutEval, withoutScripts], call: { ...lock, wait: HOUR }, outcome: "outage", message: LOAD_SCRIPTS, leaves: all("free") },
         "and the script of readers": { given: [user(`${LEAST} ~redlatch:*`), withoutScripts], call: { ...lock, shared: true }, outcome: "outage", message: LOAD_SCRIPTS },

@@ -12,6 +12,9 @@ use crate::config::Settings;
 /// A healthy node replies well within this time, and a user does not notice the delay. If a slower
 /// node misses a release, its key expires with the ttl.
 pub(crate) const WAIT_AFTER_SUCCESS: Duration = Duration::from_millis(50);
+/// How long to wait before exiting if too few nodes have confirmed a release. The connection may
+/// have died unnoticed, and the client is repeating the release on a new one.
+pub(crate) const WAIT_AFTER_UNCONFIRMED: Duration = RELEASE_TIME;
 /// How long to wait for releases after a failure.
 pub(crate) const WAIT_AFTER_FAILURE: Duration = MAX_DEFAULT_NODE_TIMEOUT;
 

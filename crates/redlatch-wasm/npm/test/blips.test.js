@@ -84,8 +84,8 @@ const clients = {
     "the command": {
         shortTtl: 30_000,
         sleep: sleepInRealTime,
-        // A release waits for a new connection only if the old one was cold.
-        idlesBeforeRelease: true,
+        // It waits differently for a connection that has been idle.
+        otherMoments: ["release after a pause"],
         async run(url, { name, ttl, isJob, work }) {
             const args = ["run", "--config=/dev/null", `--node=${url}`, "--node-timeout=5s"];
             args.push(
@@ -219,6 +219,7 @@ describe("blips", { concurrency: true }, () => {
             // The manual says that ioredis notices this too late for a release.
             const missesRelease = kind === "ioredis" && blip === "a forgotten connection";
             const moments = ["acquire", "renewal", ...(missesRelease ? [] : ["release"]), "mark"];
+            moments.push(...(client.otherMoments ?? []));
 
             test(`${kind}: ${blip}, at the ${moments.join(", ")}`, async (t) => {
                 const settings =
@@ -232,7 +233,7 @@ describe("blips", { concurrency: true }, () => {
 });
 
 async function play(server, client, begin, moment) {
-    const name = `job-at-${moment}`;
+    const name = `job-at-${moment.replaceAll(" ", "-")}`;
     const gateway = await startGateway(server.port, name);
 
     let ended;
@@ -244,7 +245,7 @@ async function play(server, client, begin, moment) {
     };
     async function work() {
         if (moment === "acquire") return;
-        if (moment === "release" && client.idlesBeforeRelease) await untilIdle(gateway);
+        if (moment === "release after a pause") await untilIdle(gateway);
         if (moment !== "renewal") return disturbNextCommand();
 
         const expiry = await server.client.pexpiretime(name);
