@@ -32,7 +32,7 @@ async fn becomes(recorder: &Recorder, name: &str, labels: &[(&str, &str)], value
 #[tokio::test]
 async fn the_window_and_its_queue_are_shown() {
     let (nodes, redlatch, recorder) = measured(1).await;
-    ends(redlatch.acquire(unique_resource("first"), endless())).await.expect("a node");
+    let _first = ends(redlatch.acquire(unique_resource("first"), endless())).await.expect("a node");
     nodes.servers[0].pause();
 
     let acquire = |_| {

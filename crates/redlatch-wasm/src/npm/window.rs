@@ -55,6 +55,7 @@ impl Core {
 
     /// As [`Policy::next`]. Returns a [`Pick`]. `age` and `slack` are an [`Overtaken`], with a
     /// `slack` of 0 if no call may overtake.
+    #[expect(clippy::too_many_arguments, reason = "only numbers cross to JavaScript for free")]
     pub fn next_call(
         &self,
         window: usize,

@@ -384,7 +384,9 @@ impl World {
                 self.kernel.send(None, 0, lock, Due::Input(refusal));
             }
             _ if self.hangs(node) => {}
-            _ => self.kernel.send(connection, delay, lock, due),
+            Due::Command(_) | Due::Input(_) | Due::Own(_) => {
+                self.kernel.send(connection, delay, lock, due)
+            }
         }
     }
 
