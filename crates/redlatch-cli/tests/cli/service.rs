@@ -172,7 +172,7 @@ fn the_daemon_of_a_leader_does_not_outlive_redlatch() {
 #[test]
 fn nor_does_the_daemon_of_a_leader_whose_command_still_runs() {
     let cluster = Cluster::start(1);
-    let script = "exec 3<&0; setsid sh -c 'echo started; cat <&3' & wait";
+    let script = "exec 3<&0; setsid cat <&3 & wait";
     let mut running = start_with_log(&cluster, "lead --verbose --grace=1m", script);
     let _input = running.stdin();
     wait_for_log(&mut running, "watching the daemon");
