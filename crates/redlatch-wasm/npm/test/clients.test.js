@@ -68,6 +68,23 @@ for (const [kind, create] of Object.entries({ ...ofIoredis, "ioredis-mock": () =
     });
 }
 
+for (const [kind, create] of Object.entries(ofIoredis).filter(([kind]) => kind.includes("cluster"))) {
+    test(`${kind} reports a moving slot, instead of retrying in silence`, async (t) => {
+        const [target, source] = shards.map((shard) => shard.client);
+        const slot = await source.cluster("KEYSLOT", "a");
+        await target.cluster("SETSLOT", slot, "IMPORTING", await source.cluster("MYID"));
+        await source.cluster("SETSLOT", slot, "MIGRATING", await target.cluster("MYID"));
+        t.after(() => Promise.all([target, source].map((client) => client.cluster("SETSLOT", slot, "STABLE"))));
+
+        const redis = create();
+        t.after(() => redis.disconnect());
+        const redlatch = new Redlatch([ioredis(redis)], patience);
+        const error = await redlatch.tryAcquire(`{a} ${t.name}`, HOUR).catch((error) => error);
+        assert.match(error.message, /TRYAGAIN/);
+        assert.doesNotMatch(error.message, /Too many Cluster redirections/);
+    });
+}
+
 const { NUMBER, BLOB_STRING, SIMPLE_STRING } = redis6.RESP_TYPES;
 const typeMapping = { [NUMBER]: String, [BLOB_STRING]: Buffer, [SIMPLE_STRING]: Buffer };
 const commandOptions = { typeMapping, asap: true };

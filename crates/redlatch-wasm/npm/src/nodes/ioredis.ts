@@ -86,7 +86,8 @@ export function commands(client: IoredisLike, name?: string): Node {
     const hasStringNumbers = stringNumbers || redisOptions?.stringNumbers;
     // In ioredis 4.31 to 6.2, only a client with one connection has the private `commandQueue`
     // (`Redis.js` of 5.11). A cluster has neither that queue nor the socket that `senderOf` needs.
-    const sendOn = "commandQueue" in client ? senderOf(client) : call;
+    const isCluster = "slots" in client;
+    const sendOn = "commandQueue" in client ? senderOf(client) : isCluster ? callCluster : call;
     const cork = corkOf(client);
     const refusal = watchAuth(client);
 
@@ -100,7 +101,6 @@ export function commands(client: IoredisLike, name?: string): Node {
     send.ignoresSignal = send;
     send.health = { isDown: () => isReconnecting(client) };
 
-    const isCluster = "slots" in client;
     const isSingleServer = "duplicate" in client && !isCluster && !isMock(client);
     const timeoutOption = isCluster ? "redisOptions.socketTimeout" : "socketTimeout";
     return {
@@ -222,11 +222,9 @@ function call(client: any, command: readonly string[]): Promise<Reply> {
     if (isMock(client)) return client[name](...args);
     if (!client.options?.enableAutoPipelining) return client.call(name, ...args);
 
-    // An explicit pipeline avoids two traps of `enableAutoPipelining`, both in `autoPipelining.js`.
-    // In a cluster, ioredis 4.31 and 5.8 mistake a script's SHA for its key, and then fail for keys
-    // on different servers; 5.11 finds the key. And an automatic pipeline is sent only in a
-    // `setImmediate`, when a reconnect may have undone `select()`: see `isRestoringDatabase`.
-    if ("slots" in client || hasSelected(client)) {
+    // Use an explicit pipeline. An automatic one is sent only in a `setImmediate`, when a reconnect
+    // may have undone `select()`: see `autoPipelining.js`, and `isRestoringDatabase`.
+    if (hasSelected(client)) {
         return client
             .pipeline()
             [name](...args)
@@ -237,6 +235,33 @@ function call(client: any, command: readonly string[]): Promise<Reply> {
     // loses the name of the command, and sends its first argument in its place. 5.11 restores it
     // (`executeWithAutoPipelining`).
     return client[name](...args);
+}
+
+/**
+ * Sends a command to a cluster, and lets it fail at its second `TRYAGAIN`, unless it is a release.
+ *
+ * While a slot moves, ioredis 4.31 to 6.2 repeat a command for 1.6 s, by replacing its `reject`
+ * (`sendCommand` in `cluster/index.js`). That silence would look like an outage, and hold back the
+ * calls for the shard's other slots. The client and its other commands are left unchanged.
+ */
+function callCluster(client: any, args: readonly string[], isRelease?: boolean): Promise<Reply> {
+    const sendCommand = (command: { reject(error: Error): void }): Promise<Reply> => {
+        const fail = command.reject;
+        const reply = client.sendCommand(command);
+        const retry = command.reject;
+
+        let refusals = 0;
+        command.reject = (error) => {
+            const givesUp = !isRelease && /^TRYAGAIN/.test(error?.message) && ++refusals > 1;
+            (givesUp ? fail : retry).call(command, error);
+        };
+        return reply;
+    };
+
+    // In an automatic pipeline, ioredis 4.31 and 5.8 mistake a script's SHA for its key, and then
+    // fail for keys on different servers (`autoPipelining.js`).
+    const options = { __proto__: client.options, enableAutoPipelining: false };
+    return call({ __proto__: client, options, sendCommand }, args);
 }
 
 function onlyReply([[error, reply]]: [[Error | null, Reply]]): Reply {
