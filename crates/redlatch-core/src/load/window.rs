@@ -51,8 +51,14 @@ pub struct Slot {
 impl<T> Window<T> {
     #[must_use]
     pub fn new(link: Link) -> Self {
+        Self::with_policy(Policy::new(link))
+    }
+
+    /// Creates an empty window that continues with the [`policy`](Self::policy) of an earlier one.
+    #[must_use]
+    pub const fn with_policy(policy: Policy) -> Self {
         Self {
-            policy: Policy::new(link),
+            policy,
             used: [0; 2],
             lanes: [BTreeMap::new(), BTreeMap::new()],
             last_number: 0,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use redlatch_core::Instant;
-use redlatch_core::load::{self, Lane, Link, SWEEP_INTERVAL, Ticket, Wanted};
+use redlatch_core::load::{self, Lane, Policy, SWEEP_INTERVAL, Ticket, Wanted};
 use redlatch_types::{Resources, Votes};
 
 use super::runtime::Runtime;
@@ -16,6 +16,8 @@ use super::runtime::Runtime;
 pub(super) struct Window {
     runtime: Rc<dyn Runtime>,
     slots: RefCell<load::Window<Waiter>>,
+    /// Gets the policy when the window is dropped, which happens as soon as no call uses it.
+    saved_policy: Rc<Cell<Policy>>,
     /// The slots that were offered to queued calls since the last sweep. `sweep` takes back any
     /// that a call has not picked up.
     offers: RefCell<Vec<Offer>>,
@@ -62,10 +64,11 @@ pub(super) fn wanted(resources: &Resources, is_shared: bool) -> Wanted {
 }
 
 impl Window {
-    pub(super) fn new(runtime: Rc<dyn Runtime>, link: Link) -> Self {
+    pub(super) fn new(runtime: Rc<dyn Runtime>, saved_policy: Rc<Cell<Policy>>) -> Self {
         Self {
             runtime,
-            slots: RefCell::new(load::Window::new(link)),
+            slots: RefCell::new(load::Window::with_policy(saved_policy.get())),
+            saved_policy,
             offers: RefCell::default(),
             is_sweeping: Cell::new(false),
             outage_votes: RefCell::default(),
@@ -180,6 +183,12 @@ impl Window {
 
     fn now(&self) -> Instant {
         Instant::from_duration(self.runtime.steady())
+    }
+}
+
+impl Drop for Window {
+    fn drop(&mut self) {
+        self.saved_policy.set(*self.slots.get_mut().policy());
     }
 }
 
