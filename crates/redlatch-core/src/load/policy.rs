@@ -220,7 +220,7 @@ impl Link {
     const fn bounds(self) -> Bounds {
         match self {
             // A node runs 512 acquires in 10 ms, so even a full window of `max` attempts completes
-            // within the node timeout. Four acquires in each millisecond keep a link of 1 MB/s busy.
+            // within the node timeout. Four acquires in each millisecond fill a link of 1 MB/s.
             // With more, a burst would time out on a narrow link that is not even distant.
             Self::Sockets => Bounds {
                 probes: 8,

@@ -103,7 +103,10 @@ impl Size {
             // let the latency come within 15 % of the timeout.
             let halfway = link.base.midpoint(link.timeout);
             let highest = if is_limited { halfway } else { halfway.max(link.timeout / 100 * 85) };
-            self.slots = self.slots.min(link.slots_for(highest).max(min));
+            // Grow towards that latency too. Jitter looks like a queue, and a window that could
+            // only shrink here would stay small on a healthy link.
+            let grown = self.slots + u32::from(is_limited);
+            self.slots = grown.min(link.slots_for(highest)).clamp(min, max);
             self.threshold = self.slots;
             self.full_until = link.at.saturating_add(MEMORY);
         } else if is_full {
@@ -203,13 +206,19 @@ impl Measurement {
         let pace = previous.pace.saturating_add(previous.pace / (rounds * count)).min(first.pace);
 
         // From one reply to the next, the client's queue usually grows by at most an attempt and a
-        // release. On a full link, releases come in waves. Any further rise has another cause, and
-        // so has what all attempts together cannot explain.
+        // release. On a full link, releases come in waves. Any further rise has another cause.
         let rise = latency.saturating_sub(previous.latency);
         let own = if is_full { count / 2 } else { 2 };
-        let foreign_rise = rise.saturating_sub(previous.pace.saturating_mul(own));
-        let base =
-            previous.base.saturating_add(foreign_rise).clamp(latency - count * pace, latency);
+        // With few attempts in flight, `pace` is far too high, and would explain any jitter. So
+        // assume that the link carries a hundred attempts within the timeout.
+        let own_rise = previous.pace.min(timeout / 100).saturating_mul(own);
+        let foreign_rise = rise.saturating_sub(own_rise);
+
+        // So has what all attempts together cannot explain. On a full link, as many releases may be
+        // queued beside them.
+        let longest_queue = (count * pace).saturating_mul(if is_full { 2 } else { 1 });
+        let lowest = latency.saturating_sub(longest_queue);
+        let base = previous.base.saturating_add(foreign_rise).clamp(lowest, latency);
 
         Self { base, pace, ..first }
     }
