@@ -319,7 +319,7 @@ simulated("a job whose key is lost is stopped within 10 s", async () => {
     const nodes = nodesOf();
     const job = once(service(nodes), "job", 1, HOUR, async (signal) => {
         await sleep(TTL);
-        for (const node of nodes) node.execute(["DEL", "job@1"]);
+        for (const node of nodes) node.flush();
         await new Promise((resolve) => signal.addEventListener("abort", resolve));
     });
     await assert.rejects(job, { name: "LostError" });

@@ -28,7 +28,7 @@ WebAssembly.Instance = new Proxy(WebAssembly.Instance, {
     },
 });
 
-/** As `Policy::next` with the switch. Returns a `Pick`: nothing, the oldest first attempt, or the oldest retry. */
+/** As `Policy::next` with the switch. Returns `Nothing`, `OldestFirst` or `OldestRetry`. */
 function nextInFixedWindow(firsts, retries, queuedFirsts, queuedRetries) {
     const isFree = firsts + retries < MAX_WINDOW;
     const mayBegin = queuedFirsts > 0 && (isFree || firsts < MAX_WINDOW / 2);

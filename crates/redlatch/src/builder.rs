@@ -132,8 +132,8 @@ impl Builder {
     ///
     /// The query of an address can have `db` or `database`. An address that names two different
     /// databases is invalid. `tls` or `ssl` turns TLS on, unless its value is empty, `false`, `0`,
-    /// `no`, `off`, `none`, `disable` or `disabled`. `user` and `pass` are the credentials on a Unix
-    /// socket. `protocol` is `resp2` or `resp3`. For a single server, the client reports and
+    /// `no`, `off`, `none`, `disable` or `disabled`. `user` and `pass` are the credentials on a
+    /// Unix socket. `protocol` is `resp2` or `resp3`. For a single server, the client reports and
     /// ignores other parameters.
     ///
     /// # Reconnects

@@ -1,4 +1,5 @@
-//! Runs the load map and its oracle (`tests/simulation/load_map`) against an `Endpoint` with byte streams.
+//! Runs the load map and its oracle (`tests/simulation/load_map`) against an `Endpoint` with byte
+//! streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

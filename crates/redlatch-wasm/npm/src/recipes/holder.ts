@@ -30,7 +30,7 @@ export async function announce(redlatch: Client, name: string): Promise<void> {
 export interface Holder {
     /** Such as `worker-7 (pid 4211)`. */
     readonly name: string;
-    /** When it acquired the lock, if the lock has a fence and is not older than `fenceRetention`. */
+    /** When it acquired the lock, if that has a fence and is not older than `fenceRetention`. */
     readonly since?: Date;
 }
 
