@@ -251,7 +251,8 @@ test("ioredis keeps its connection unless the primary has changed, and the clien
         const redis = await ioredisBy(t, sentinels, options);
         ioredis(redis);
         await sleep(1500);
-        for (const sentinel of sentinels) sentinel.hangs = true;
+        // The slow one goes on. If it timed out first, the client would follow the stale majority.
+        for (const sentinel of sentinels) sentinel.hangs = !sentinel.delay;
         await sleep(3500);
         assert.equal(redis.reconnects, 0, what);
         redis.disconnect();
