@@ -44,6 +44,8 @@ export class ScriptCalls {
      * release could come after the application's `QUIT`.
      */
     #loaded: Set<string> | undefined;
+    /** How often `#loaded` has been replaced. */
+    #resets = 0;
     /** For each script, the value of `retries` when its source was last sent after `NOSCRIPT`. */
     readonly #sources = new Map<string, number>();
 
@@ -65,6 +67,7 @@ export class ScriptCalls {
         options: { signal: Signal; isRelease?: boolean },
         isWanted?: () => boolean,
         retry?: number,
+        resetsBefore = this.#resets,
     ): Promise<Reply> {
         if (args[0] !== "EVALSHA") return this.#send(args.slice(), options);
 
@@ -78,7 +81,7 @@ export class ScriptCalls {
         const pending = header ? this.#sendWith(header, sent, options) : this.#send(sent, options);
         return pending.then(
             (reply) => {
-                if (call === retry) this.#remember(call, sha1);
+                if (call === retry) this.#remember(call, sha1, resetsBefore);
                 this.#loaded?.add(sha1);
                 return reply;
             },
@@ -94,7 +97,8 @@ export class ScriptCalls {
                 const isFirstMiss =
                     retry === undefined && call === BY_HASH && /NOSCRIPT/.test(message);
                 const follows = isFirstMiss && !this.#claimSource(sha1, retriesBefore);
-                const again = this.run(args, options, isWanted, follows ? BY_HASH : next);
+                const nextCall = follows ? BY_HASH : next;
+                const again = this.run(args, options, isWanted, nextCall, resetsBefore);
                 // If the first try of a release may have run, a missing key is not a loss. The
                 // first try can have run despite `NOSCRIPT`: the server runs the release, and
                 // restarts with its data but without its scripts. The connection then replays the
@@ -148,10 +152,15 @@ export class ScriptCalls {
         return BY_TEXT;
     }
 
-    #remember(call: number, sha1: string): void {
+    #remember(call: number, sha1: string, resetsBefore: number): void {
         this.#remembered = this.#core.script_remembered(call);
 
         const wasMissing = this.#remembered === BY_HASH && this.#head(call, sha1)[0] === "EVAL";
+        // Forget the scripts only once for each restart. Otherwise the retry of one script would
+        // undo that of another, and a whole window of commands would carry their source again.
+        if (wasMissing && resetsBefore < this.#resets) return;
+
+        this.#resets += 1;
         this.#loaded = wasMissing ? new Set() : undefined;
     }
 
