@@ -31,7 +31,7 @@ struct Outage {
     /// One node timeout after the latest failure. From then on, that failure is too old to show
     /// that the nodes are still down.
     stale_at: Instant,
-    /// When the first late reply has arrived, or `None`.
+    /// When a late reply has last lifted the throttle, or `None`.
     resumed_at: Option<Instant>,
     throttle: Throttle,
 }
@@ -43,6 +43,16 @@ pub(super) enum Throttle {
     Probes,
     /// The nodes do reply, but so slowly that even a few probes would time out.
     Single,
+}
+
+/// How much the link has been seen to carry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Capacity {
+    /// Even the probes of an outage keep the transport's backlog from draining.
+    BelowProbes,
+    Unknown,
+    /// The largest window completes within a node timeout.
+    WholeWindow,
 }
 
 /// What an outage has turned out to be.
@@ -120,26 +130,28 @@ impl Outages {
         }
     }
 
-    /// Records a reply that has missed its node timeout. `is_slow` means that the probes alone keep
-    /// the transport's backlog from draining.
+    /// Records a reply that has missed its node timeout.
     ///
     /// A late reply suggests that the nodes are up, and that the link or the client has only
     /// stalled. So an outage that is not confirmed yet stops throttling, because the calls would
-    /// lose a round trip to the probes. It does so only once, or a congested link could never
-    /// drain. Confirming the outage is postponed, to at most ten node timeouts after it began.
-    pub(super) fn on_late_reply(&mut self, now: Instant, node_timeout: Duration, is_slow: bool) {
+    /// lose a round trip to the probes. Unless the link can carry a whole window, it does so only
+    /// once, or a congested link could never drain. Confirming the outage is postponed, to at most
+    /// ten node timeouts after it began.
+    pub(super) fn on_late_reply(&mut self, now: Instant, node_timeout: Duration, link: Capacity) {
         let Some(outage) = &mut self.current else { return };
 
         if now < outage.confirmed_at {
             let latest = outage.began_at.saturating_add(node_timeout.saturating_mul(10));
             outage.confirmed_at = now.saturating_add(node_timeout).min(latest);
 
-            if outage.resumed_at.is_none() {
+            let has_stalled_again =
+                outage.throttle == Throttle::Probes && link == Capacity::WholeWindow;
+            if outage.resumed_at.is_none() || has_stalled_again {
                 outage.resumed_at = Some(now);
                 outage.throttle = Throttle::Off;
             }
         }
-        if is_slow {
+        if link == Capacity::BelowProbes {
             outage.throttle = Throttle::Single;
         }
     }

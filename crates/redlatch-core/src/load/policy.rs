@@ -178,7 +178,7 @@ impl Policy {
 
     /// Records a reply that has missed its node timeout.
     pub fn on_late_reply(&mut self, now: Instant, node_timeout: Duration) {
-        self.outages.on_late_reply(now, node_timeout, self.size.is_congested_by_probes());
+        self.outages.on_late_reply(now, node_timeout, self.size.capacity());
     }
 
     /// Records that a new call has found no attempt in flight. The nodes may have recovered

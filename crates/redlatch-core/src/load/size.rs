@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::outages::Ending;
+use super::outages::{Capacity, Ending};
 use super::policy::{Bounds, Sample};
 use crate::time::{Instant, nanos};
 
@@ -171,12 +171,17 @@ impl Size {
         self.be_careful(now);
     }
 
-    /// Returns `true` if the transport is so slow that even the probes of an outage congest it.
-    pub(super) fn is_congested_by_probes(&self) -> bool {
-        self.latest.is_some_and(|link| {
-            let of_probes = link.pace.saturating_mul(self.bounds.probes.into());
-            of_probes > link.timeout / 4 && link.is_congested()
-        })
+    pub(super) fn capacity(&self) -> Capacity {
+        let Some(link) = self.latest else { return Capacity::Unknown };
+        let time_for = |attempts: u32| link.pace.saturating_mul(attempts.into());
+
+        if time_for(self.bounds.probes) > link.timeout / 4 && link.is_congested() {
+            Capacity::BelowProbes
+        } else if time_for(self.bounds.max) < link.timeout {
+            Capacity::WholeWindow
+        } else {
+            Capacity::Unknown
+        }
     }
 
     /// Returns how long the link needs for this many calls, at most.
