@@ -219,8 +219,8 @@ impl Measurement {
         let own_rise = previous.pace.min(timeout / 100).saturating_mul(own);
         let foreign_rise = rise.saturating_sub(own_rise);
 
-        // So has what all attempts together cannot explain. On a full link, as many releases may be
-        // queued beside them.
+        // Latency that all attempts together cannot explain is part of the base too. On a full
+        // link, as many releases may be queued beside them.
         let longest_queue = (count * pace).saturating_mul(if is_full { 2 } else { 1 });
         let lowest = latency.saturating_sub(longest_queue);
         let base = previous.base.saturating_add(foreign_rise).clamp(lowest, latency);

@@ -156,8 +156,8 @@ export class ScriptCalls {
         this.#remembered = this.#core.script_remembered(call);
 
         const wasMissing = this.#remembered === BY_HASH && this.#head(call, sha1)[0] === "EVAL";
-        // Forget the scripts only once for each restart. Otherwise the retry of one script would
-        // undo that of another, and a whole window of commands would carry their source again.
+        // Reset `#loaded` only once for each restart. Otherwise one script's retry would drop
+        // another script's SHA, and a whole window of commands would use `EVAL` again.
         if (wasMissing && resetsBefore < this.#resets) return;
 
         this.#resets += 1;
