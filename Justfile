@@ -89,7 +89,7 @@ test-edge *ARGS: build-edge
 test-worker-rs: build-worker-rs run-worker-build (test-npm "nightly/worker-rs.test.js")
     @# With the flag of `worker-build --panic-unwind`, for which wasm-bindgen has stricter types.
     @# The Worker's own crate aborts, because it could not be linked with this std.
-    ! has_wasm_target || RUSTFLAGS=-Cpanic=unwind build_for_wasm clippy --manifest-path examples/worker-rs/Cargo.toml \
+    RUSTFLAGS=-Cpanic=unwind build_for_wasm clippy --manifest-path examples/worker-rs/Cargo.toml \
         --lib --examples --target-dir target/worker-rs -- -D warnings -Cpanic=abort
 
 # Test the example for WASI in wasmtime
@@ -240,7 +240,7 @@ lint: (fmt "--check")
 [private]
 check-rust:
     cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
-    ! has_wasm_target || build_for_wasm clippy -p redlatch-wasm --tests -- -D warnings
+    build_for_wasm clippy -p redlatch-wasm --tests -- -D warnings
     @# With an example, the dependencies have the features with which clippy has checked them.
     RUSTDOCFLAGS='-D warnings' cargo doc --workspace --all-features --no-deps --lib --example quick_start
     scripts/check-no-std.sh

@@ -26,7 +26,6 @@ updates:
     directories:
       - /crates/redlatch-wasm/npm
       - /crates/redlatch-wasm/npm/test
-      - /crates/redlatch-wasm/npm/test/other-node
       - /docs/site
       - /examples/worker
       - /harness/simulator/tests/browser

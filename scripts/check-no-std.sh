@@ -11,22 +11,6 @@ set -euo pipefail
 out="${CARGO_TARGET_DIR:-$root/target}/bare"
 mkdir -p "$out"
 
-build_for_bare_target() {
-    if has_bare_target; then
-        cargo build --locked --quiet -p redlatch-core --target "$bare_target" --target-dir "$out"
-        say "no-std: redlatch-core builds for $bare_target ($(rustc --version | cut -d' ' -f1,2))"
-    elif has_debian_source; then
-        # Debian ships the library's source instead of a built one; building it is the only use of
-        # an unstable flag.
-        RUSTC="$debian_rustc" RUSTC_BOOTSTRAP=1 "$debian_cargo" build --locked --quiet -Zbuild-std=core \
-            -p redlatch-core --target "$bare_target" --target-dir "$out"
-        say "no-std: redlatch-core builds for $bare_target, with core from source ($("$debian_rustc" --version | cut -d' ' -f1,2))"
-    else
-        say "no-std: Rust's core library for $bare_target is missing; run: just setup"
-        exit 1
-    fi
-}
-
 # link NAME [RUSTC ARGUMENTS]: a program without std around the source lines on standard input.
 link() {
     local name=$1
@@ -49,7 +33,12 @@ must_fail() { # must_fail NAME MESSAGE
     esac
 }
 
-build_for_bare_target
+if ! has_target "$bare_target"; then
+    say "no-std: Rust's core library for $bare_target is missing; run: just setup"
+    exit 1
+fi
+cargo build --locked --quiet -p redlatch-core --target "$bare_target" --target-dir "$out"
+say "no-std: redlatch-core builds for $bare_target"
 
 must_fail uses_alloc "no global memory allocator found" <<<'#![no_std] extern crate alloc;'
 # shellcheck disable=SC2016 # the compiler's own backquotes

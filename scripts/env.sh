@@ -7,17 +7,17 @@ cd "$root" || exit 1
 # Our own tools stay below target/, so that `cargo clean` takes them along and nothing of the user's
 # is touched.
 tools="$root/target/tools"
-machete_version=0.9.2
+machete_version=0.10.1
 mutants_version=27.1.0
 fuzz_version=0.13.2
 audit_version=0.23.0
 
-# A 32-bit target without an operating system: no std exists for it.
-bare_target=thumbv7em-none-eabi
+# A target without an operating system: no std exists for it.
+bare_target=x86_64-unknown-none
 
 # What runs in JavaScript engines, and the oldest Node that the npm package supports.
 wasm_target=wasm32-unknown-unknown
-node_min=20.19
+node_min=26
 
 # What examples/wasi is built for.
 wasi_target=wasm32-wasip2
@@ -25,12 +25,6 @@ wasi_target=wasm32-wasip2
 # The libraries are compiled for these, but no test runs there.
 macos_target=aarch64-apple-darwin
 other_platforms="x86_64-pc-windows-msvc $macos_target"
-
-# Debian 12 packages a second, current toolchain with the library's source, for where rustup cannot
-# download.
-debian_cargo=/usr/bin/cargo
-debian_rustc=/usr/bin/rustc
-debian_packages="rustc-web cargo-web rust-web-src"
 
 say() { printf '%s\n' "$*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
@@ -50,31 +44,13 @@ wasm_bindgen_version() { sed -n '/^name = "wasm-bindgen"$/{n;s/^version = "\(.*\
 manifest() { sed -n "s/^$1 = \"\(.*\)\"$/\1/p" Cargo.toml; } # manifest KEY
 msrv() { manifest rust-version; }
 
-# is_recent RUSTC: does it satisfy the workspace's rust-version?
-is_recent() {
-    local version
-    version=$("$1" --version 2>/dev/null | cut -d' ' -f2)
-    [ -n "$version" ] && [ "$(printf '%s\n%s\n' "$(msrv)" "$version" | sort -V | head -n1)" = "$(msrv)" ]
-}
+is_at_least() { printf '%s\n' "$1" "$2" | sort -V -C; } # is_at_least OLDEST VERSION
+has_rust() { has cargo && is_at_least "$(msrv)" "$(rustc --version | cut -d' ' -f2)"; }
+has_node() { has npm && has node && is_at_least "$node_min" "$(node --version | tr -d v)"; }
 
 has_target() { # has_target TARGET: is there a built library for it?
     local libdir
     libdir=$(rustc --print target-libdir --target "$1" 2>/dev/null) && [ -d "$libdir" ]
-}
-has_bare_target() { has_target "$bare_target"; }
-has_wasm_target() { has_target "$wasm_target"; }
-
-# The linker for wasm that comes with every toolchain of rustup; Debian's brings none.
-rust_lld() { echo "$(rustc --print sysroot)/lib/rustlib/$(rustc -vV | sed -n 's/^host: //p')/bin/rust-lld"; }
-
-has_debian_source() {
-    [ -x "$debian_cargo" ] && is_recent "$debian_rustc" &&
-        [ -d "$("$debian_rustc" --print sysroot)/lib/rustlib/src/rust/library/core" ]
-}
-
-has_node() {
-    has npm && has node &&
-        [ "$(node --version | tr -d v | printf '%s\n%s\n' "$node_min" "$(cat)" | sort -V | head -n1)" = "$node_min" ]
 }
 
 # The names under which Chromium is known; the tests look for the same ones.
@@ -93,17 +69,11 @@ has_chromium() {
 build_for_wasm() {
     local command=$1
     shift
-    if has_wasm_target; then
-        cargo "$command" --locked --target "$wasm_target" "$@"
-    elif has_debian_source; then
-        # Debian ships the library's source instead of a built one; building it is the only use of
-        # an unstable flag.
-        RUSTC="$debian_rustc" RUSTC_BOOTSTRAP=1 CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER=$(rust_lld) \
-            "$debian_cargo" "$command" --locked -Zbuild-std=std,panic_abort --target "$wasm_target" "$@"
-    else
+    if ! has_target "$wasm_target"; then
         say "Rust's library for $wasm_target is missing; run: rustup target add $wasm_target"
         return 1
     fi
+    cargo "$command" --locked --target "$wasm_target" "$@"
 }
 
 # use_package_flags: the flags of the npm package's module; builds with them share their libraries

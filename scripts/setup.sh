@@ -79,7 +79,7 @@ apt_install() {
 }
 
 setup_rust() {
-    if ! has cargo || ! is_recent rustc; then
+    if ! has_rust; then
         miss "Rust $(msrv) or newer" "to build anything" "see rust-lang.org/tools/install, or: rustup update stable"
         return
     fi
@@ -141,28 +141,10 @@ setup_packages() {
         "$(hint postgresql postgresql-server postgresql)"
 }
 
-# setup_target TARGET WHY CAN_BUILD: Rust's library from rustup, or else its source from Debian.
-# The command CAN_BUILD says whether that can be built.
-setup_target() {
-    if has_target "$1" || "$3"; then return; fi
+setup_target() { # setup_target TARGET WHY
+    if has_target "$1"; then return; fi
     say "setup: Rust's library for $1"
-    if has rustup && rustup target add "$1" >&2; then return; fi
-    # shellcheck disable=SC2086 # a list of words
-    if can_install_packages && apt-cache show $debian_packages >/dev/null 2>&1; then
-        apt_install $debian_packages || say "setup: apt-get failed"
-    fi
-    "$3" || miss "the target $1" "$2" \
-        "rustup target add $1 (on Debian 12 also: sudo apt-get install $debian_packages)"
-}
-
-can_build_wasm() { has_debian_source && [ -x "$(rust_lld)" ]; }
-
-# The library's source would not do: this target also brings a C library.
-setup_wasi_target() {
-    if has_target "$wasi_target"; then return; fi
-    say "setup: Rust's library for $wasi_target"
-    rustup target add "$wasi_target" >&2 ||
-        miss "the target $wasi_target" "the example for WASI is built for it" "rustup target add $wasi_target"
+    rustup target add "$1" >&2 || miss "the target $1" "$2" "rustup target add $1"
 }
 
 has_wasm_runner() {
@@ -285,7 +267,7 @@ setup_packages
 if wants_runtimes && has cargo && has cc; then
     scripts/commands.sh >/dev/null 2>&1 &
 fi
-if has cargo && has cc; then setup_target "$wasm_target" "the edge driver is built for it" can_build_wasm; fi
+if has cargo; then setup_target "$wasm_target" "the edge driver is built for it"; fi
 if wants_tests && has_python; then
     setup_python python scripts/python.txt redlock "a lock of another language takes part in the tests"
 fi
@@ -296,8 +278,10 @@ elif has_node; then
     setup_npm_folder "$npm_package/test" "$(if wants_runtimes; then echo include; else echo omit; fi)"
 fi
 if wants_all; then
-    if has cargo && has cc; then setup_target "$bare_target" "the core must build without std" has_debian_source; fi
-    if has cargo; then setup_wasi_target; fi
+    if has cargo; then
+        setup_target "$bare_target" "the core must build without std"
+        setup_target "$wasi_target" "the example for WASI is built for it"
+    fi
     if has_python; then
         setup_python proof scripts/proof.txt z3 "a solver checks the proof"
         setup_python lint scripts/lint.txt check_jsonschema "they check shell scripts and workflows"
@@ -310,9 +294,6 @@ if wants_all; then
     . scripts/setup-docker.sh
 fi
 if wants_runtimes; then
-    if has_node; then
-        setup_npm node "$npm_package/test/other-node" . "the npm package runs in two versions of Node"
-    fi
     setup_newer_servers # may need Docker
 fi
 if wants_all && has cargo && has cc; then

@@ -14,11 +14,8 @@ opt="$root/crates/redlatch-wasm/npm/node_modules/.bin/wasm-opt"
 use_package_flags
 # Loops keep their indexes, and a small stack leaves short addresses for the data behind it.
 flags=(-Cllvm-args=-disable-lsr -Clink-arg=-zstack-size=131072)
-# Loads and stores copy a small struct: for `memory.copy`, V8 calls out of the module. Not every
-# supported compiler has these options.
-if has_wasm_target && grep -q max-store-memcpy <<<"$(rustc -Cllvm-args=--help-hidden)"; then
-    flags+=(-Cllvm-args=-max-store-mem{cpy,move,set}"=12")
-fi
+# Loads and stores copy a small struct: for `memory.copy`, V8 calls out of the module.
+flags+=(-Cllvm-args=-max-store-mem{cpy,move,set}"=12")
 
 [ -x "$opt" ] || { say "wasm: wasm-opt is missing; run: just setup"; exit 1; }
 build_for_wasm rustc -p redlatch-wasm --no-default-features --features npm --lib --crate-type cdylib --profile wasm \

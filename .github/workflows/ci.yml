@@ -43,6 +43,10 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # the tests build clients of earlier commits
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: 26
+          package-manager-cache: false
       - uses: Swatinem/rust-cache@779680da715d629ac1d338a641029a2f4372abb5 # v2.8.2
         with:
           key: ${{ matrix.job }}

@@ -44,6 +44,10 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # the tests build clients of earlier commits
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: 26
+          package-manager-cache: false
       # The failovers have a network namespace of their own, which Ubuntu forbids by default.
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - name: Run the job with the date as its base seed

@@ -9,7 +9,7 @@ import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
-import { Miniflare } from "miniflare";
+import { Miniflare, convertV4MiniflareOptions } from "miniflare";
 import { webdis } from "redlatch";
 import { startProvider } from "./provider.js";
 import { storeOf } from "./store.js";
@@ -85,7 +85,7 @@ export async function startExample({ port = 0, ...options } = {}) {
             entryPoints: [join(import.meta.dirname, "worker.js")], outfile: join(folder, "worker.js"), bundle: true,
             format: "esm", conditions: ["workerd"], external: ["*.wasm"], loader: { ".html": "text" }, logLevel: "error",
         });
-        miniflare = new Miniflare({
+        miniflare = new Miniflare(convertV4MiniflareOptions({
             modules: [
                 { type: "ESModule", path: join(folder, "worker.js") },
                 { type: "CompiledWasm", path: join(folder, "core.wasm"), contents: readFileSync(require.resolve("redlatch/core.wasm")) },
@@ -96,7 +96,7 @@ export async function startExample({ port = 0, ...options } = {}) {
             cf: false,
             host: "127.0.0.1",
             port,
-        });
+        }));
         const url = (await miniflare.ready).href;
         return {
             url,

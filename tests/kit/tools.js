@@ -3,13 +3,6 @@ import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { fromRoot, require } from "./paths.js";
 
-/** A Node of another major version than this one. */
-export function otherNode() {
-    const path = process.env.REDLATCH_OTHER_NODE ?? fromRoot(`target/tools/node/node_modules/node-${process.platform}-${process.arch}/bin/node`);
-    if (!existsSync(path)) throw new Error("set REDLATCH_OTHER_NODE to a Node of another version than this one");
-    return path;
-}
-
 export function packaged(name, file) {
     try {
         return join(require.resolve(`${name}/package.json`), "..", file);

@@ -19,8 +19,8 @@ const LOCAL = { workerd: process.env.REDLATCH_WORKERD ?? "workerd", date: compat
 
 /** Loaded on demand, because `just test` does not install it. */
 function newMiniflare(options) {
-    const { Miniflare } = require("miniflare");
-    return new Miniflare(options);
+    const { Miniflare, convertV4MiniflareOptions } = require("miniflare");
+    return new Miniflare(convertV4MiniflareOptions(options));
 }
 
 async function bundle(program, prelude = "") {

@@ -113,7 +113,6 @@ struct Measure {
 }
 
 /// Runs the benchmark's command line.
-#[must_use]
 pub fn main() -> ExitCode {
     match work(Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -186,7 +186,7 @@ fn the_chart_is_well_formed_and_shows_everybody() {
             break;
         }
         if let quick_xml::events::Event::Empty(element) = event {
-            bars += usize::from(element.name().as_ref() == b"rect");
+            bars += usize::from(element.name().as_ref() == "rect");
         }
     }
     assert!(bars > 12, "{bars} bars");

@@ -20,7 +20,6 @@ if (!existsSync(join(here, "node_modules/esbuild"))) run("npm", "ci", "--no-dry-
 run(join(root, "scripts/wasm.sh"));
 const made = join(process.env.CARGO_TARGET_DIR ?? join(root, "target"), "wasm");
 const { build } = await import("esbuild");
-const { default: ts } = await import("typescript");
 
 const address = readFileSync(join(root, "Cargo.toml"), "utf8").match(/^repository = "(.*)"$/m)[1];
 const manifest = JSON.parse(readFileSync(join(here, "package.json"), "utf8"));
@@ -35,8 +34,8 @@ rmSync(dist, { recursive: true, force: true });
 mkdirSync(dist);
 // Bundlers inline the enums of TypeScript, but not the objects that wasm-bindgen makes of them.
 const types = readFileSync(join(made, "core.d.ts"), "utf8");
-const enums = ts.createSourceFile("core.d.ts", types, ts.ScriptTarget.Latest, true).statements.filter(ts.isEnumDeclaration);
-writeFileSync(join(here, "src/base/constants.ts"), readFileSync(join(made, "constants.ts"), "utf8") + enums.map((it) => `${it.getText()}\n`).join(""));
+const enums = types.match(/^export enum .*?^}\n/gms);
+writeFileSync(join(here, "src/base/constants.ts"), readFileSync(join(made, "constants.ts"), "utf8") + enums.join(""));
 copyFileSync(join(made, "core.wasm"), join(dist, "core.wasm"));
 await writeGlue();
 run(bin("tsc"), "--project", here);
@@ -115,10 +114,8 @@ function bundle(runtime, options) {
     });
 }
 const entryPoints = ["src/index.ts", "src/connect.ts", "src/redlock.ts", "src/testing.ts", "src/web.ts"];
-// Bundlers for browsers would try to resolve Node's modules. Where those exist, `process` has them.
-await bundle("inlined", { entryPoints, define: { require: "undefined" } });
 copyFileSync(join(dist, "core.wasm"), join(dist, "core.set-nitro.experimental.wasm-to-true.wasm"));
-for (const runtime of ["workerd", "edge-light", "nitro"]) {
+for (const runtime of ["inlined", "workerd", "edge-light", "nitro"]) {
     await bundle(runtime, { entryPoints });
 }
 

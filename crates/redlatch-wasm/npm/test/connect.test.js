@@ -29,7 +29,7 @@ import { fromRoot } from "../../../../tests/kit/paths.js";
 import { port } from "../../../../tests/kit/ports.js";
 import { folder, rejection, run, until } from "../../../../tests/kit/processes.js";
 import { block, freezeTime, useVirtualTime } from "../../../../tests/kit/time.js";
-import { bun, deno, otherNode } from "../../../../tests/kit/tools.js";
+import { bun, deno } from "../../../../tests/kit/tools.js";
 import "./installed.js";
 
 // The servers keep real time, so on a slow machine they refuse proposed fences, and each grant
@@ -604,7 +604,6 @@ test("the commands of a busy client do not reach V8's old generation", async () 
 
 const runtimes = {
     Node: () => [process.execPath],
-    "another Node": () => [otherNode()],
     Bun: () => [bun()],
     Deno: () => [deno(), "run", "-A", "--node-modules-dir=manual", "--no-lock", "--cached-only"],
 };

@@ -157,15 +157,6 @@ test("copies for Node work together, and a job refuses the client of any other c
     assert.equal((await job(one)).state, "ran");
 });
 
-test("it loads in a runtime without `getBuiltinModule`", async () => {
-    const { code, log } = await run(process.execPath, ["-e", `
-        delete process.getBuiltinModule;
-        new (require("redlatch/redlock").default)([{ call() {} }]);
-        new (require("redlatch/testing").FakeRedlatch)().using("a", 60000, { nodeTimeout: 20000 }, () => {});
-    `]);
-    assert.equal(code, 0, log);
-});
-
 test("it has what it needs and nothing more", () => {
     const files = JSON.parse(execFileSync("npm", ["pack", "--dry-run", "--json", "--silent", "--ignore-scripts"], { cwd: root }))[0].files;
     const odd = files.map(({ path }) => path).filter((path) => !/^(dist\/.*\.([cm]?js|map|d\.c?ts|wasm)|(connect|redlock|testing|web)\/package\.json|package\.json|proxy\.js|README\.md|MIGRATING\.md|LICENSE-.*)$/.test(path));

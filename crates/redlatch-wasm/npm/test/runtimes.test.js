@@ -6,16 +6,13 @@ import { startFleet } from "../../../../tests/kit/fleet.js";
 import { CUTS, startCutter } from "../../../../tests/kit/network.js";
 import { run } from "../../../../tests/kit/processes.js";
 import { faultNames } from "../../../../tests/kit/stub.js";
-import { bun, deno, otherNode } from "../../../../tests/kit/tools.js";
+import { bun, deno } from "../../../../tests/kit/tools.js";
 import { ask, startMiniflare, startWorkerd } from "../../../../tests/kit/worker.js";
 import { stored } from "./installed.js";
 
 const runtimes = {
-    async "this Node"(config) {
+    async Node(config) {
         return program(await run(process.execPath, [stored("node.js"), JSON.stringify(config)]));
-    },
-    async "another Node"(config) {
-        return program(await run(otherNode(), [stored("node.js"), JSON.stringify(config)]));
     },
     async Deno(config) {
         const args = ["run", "--allow-net", "--node-modules-dir=manual", "--no-lock", "--cached-only"];
@@ -41,7 +38,7 @@ const runtimes = {
 };
 
 const kinds = {
-    "this Node": ["webdis", "stub", "peer", "webdis", "stub"],
+    Node: ["webdis", "stub", "peer", "webdis", "stub"],
     // Pages of other origins cannot ask the server that npm has.
     Chromium: ["webdis", "stub", "webdis"],
 };
@@ -95,7 +92,7 @@ test("each `fetch` reports a broken connection in words that the package knows",
 
     const resource = "cut-short";
     const inDeno = [deno(), "run", "--allow-net", "--node-modules-dir=manual", "--no-lock", "--cached-only"];
-    for (const [runtime, ...args] of [[otherNode()], [bun()], inDeno]) {
+    for (const [runtime, ...args] of [[process.execPath], [bun()], inDeno]) {
         for (const cut of CUTS) {
             await Promise.all(fleet.nodes.map(async ({ access, redis }) => {
                 const cutter = await startCutter(t, new URL(access.url).port, resource, cut);

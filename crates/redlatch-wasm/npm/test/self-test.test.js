@@ -1,7 +1,6 @@
 // examples/self-test, in a Worker with the deployed clock.
 import assert from "node:assert/strict";
 import { cpSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
-import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { createCall } from "example-self-test/call.js";
@@ -11,6 +10,7 @@ import { startRelay } from "../../../../tests/kit/network.js";
 import { port } from "../../../../tests/kit/ports.js";
 import { folder, run, until } from "../../../../tests/kit/processes.js";
 import { close, listen, send, startUpstash, text } from "../../../../tests/kit/stub.js";
+import { packaged } from "../../../../tests/kit/tools.js";
 import { startDeployed } from "../../../../tests/kit/worker.js";
 import "./installed.js";
 
@@ -109,7 +109,7 @@ describe("the self-test", { concurrency: true }, () => {
     }
 
     test("has correct types", async () => {
-        const tsc = createRequire(import.meta.url).resolve("typescript/bin/tsc");
+        const tsc = packaged("typescript", "bin/tsc");
         const options =
             "--strict --noEmit --allowJs --checkJs --skipLibCheck --module nodenext --lib es2023 --types node";
         const { code, log } = await run(process.execPath, [

@@ -15,7 +15,7 @@ const work = async ({ workUrl }) => (await fetch(workUrl)).text();
 function compute(ms) {
     sleep(1);
     const start = new Date();
-    for (let now = start; now - start < ms; ) now = new Date();
+    for (let now = start; now - start < ms;) now = new Date();
 }
 
 /** workerd's own timers are early only by chance, on a busy machine. */
