@@ -1,7 +1,5 @@
 //! The `tracing` events say what happened to which lock, and contain no secret.
 
-#![expect(clippy::unwrap_used, reason = "a log that cannot be read fails the test")]
-
 use std::io::Write;
 use std::sync::{Arc, LazyLock, Mutex};
 

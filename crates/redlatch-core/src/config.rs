@@ -17,7 +17,7 @@ use crate::time::nanos;
 ///
 /// let config = Config::new(Quorum::of(5)?, Ttl::new(Duration::from_secs(30))?)?
 ///     .with_retry(Retry::within(Duration::from_secs(10)))
-///     .with_renewal(Renewal::up_to(Duration::from_secs(3600)));
+///     .with_renewal(Renewal::up_to(Duration::from_hours(1)));
 /// assert_eq!(config.validity(), Duration::from_millis(29_698));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

@@ -37,7 +37,7 @@ pub const WORKER_CLUSTER: &str =
 pub const WORKER_IDLE: Duration = Duration::from_secs(6);
 /// A Cloudflare Worker's idle timeout for a connection that still has a renewal or a release to
 /// send.
-pub const WORKER_HELD_IDLE: Duration = Duration::from_secs(60);
+pub const WORKER_HELD_IDLE: Duration = Duration::from_mins(1);
 /// An invocation of a Cloudflare Worker may use only its own connections. To find them, the client
 /// probes up to this many recent invocations to see which is running. Each probe adds about 20 µs
 /// to the running invocation's first command.

@@ -131,8 +131,8 @@ impl Token {
     pub fn from_hex(hex: &[u8]) -> Result<Self, TokenError> {
         let hex: &[u8; Self::HEX_LEN] = hex.try_into().map_err(|_| TokenError)?;
         let mut bytes = [0; 20];
-        for (byte, pair) in bytes.iter_mut().zip(hex.chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+        for (byte, &[high, low]) in bytes.iter_mut().zip(hex.as_chunks().0) {
+            *byte = digit(high)? << 4 | digit(low)?;
         }
         let mut nonce = [0; 16];
         let mut attempt = [0; 4];

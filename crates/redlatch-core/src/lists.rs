@@ -23,12 +23,12 @@ pub const GRACE: Duration = Duration::from_millis(200);
 
 /// How long a list stays registered after its client's last lock ends: at most `MARGIN.0`, and at
 /// least `MARGIN.1`.
-const MARGIN: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(60));
+const MARGIN: (Duration, Duration) = (Duration::from_mins(2), Duration::from_mins(1));
 /// The cap on the ttl from which a registration's lifetime is computed.
 ///
 /// A client's node list stays registered for its lock's ttl plus `MARGIN`. If the ttl were not
 /// capped, the doctor could report a list long after its client has gone.
-const MAX_TTL: Duration = Duration::from_secs(24 * 3_600);
+const MAX_TTL: Duration = Duration::from_hours(24);
 /// The tolerance when a node id's age is compared with a list's age. Nodes report whole seconds,
 /// and a client's two rounds may be several seconds apart.
 const SLACK_MS: u64 = 5_000;

@@ -100,7 +100,7 @@ pub fn has_met_outage<E>(session: &Session<E>, scope_of: impl Fn(&E) -> Scope) -
 }
 
 /// The maximum time that a call waits for a slot.
-pub const MAX_ADMISSION: Duration = Duration::from_secs(300);
+pub const MAX_ADMISSION: Duration = Duration::from_mins(5);
 /// How often a window checks for queued calls that have timed out.
 pub const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The error message and hint for a call that got no slot in time.
@@ -147,7 +147,7 @@ pub const MAX_FULL_REQUESTS: usize = 32;
 /// they suggest that the proxy has no pipeline support.
 pub const NO_PIPELINE_STATUSES: [u16; 5] = [400, 403, 404, 405, 501];
 /// How long a proxy without pipeline support is sent single commands.
-pub const PIPELINE_PAUSE: Duration = Duration::from_secs(60);
+pub const PIPELINE_PAUSE: Duration = Duration::from_mins(1);
 /// In a Cloudflare Worker, a client keeps a separate queue for each busy invocation, because an
 /// invocation that ends with work in flight would block a shared queue. This is the maximum number
 /// of such queues. Beyond that, the client forgets the least recently used queue.

@@ -57,7 +57,7 @@ pub struct OtherList {
 const MAX_OTHERS: usize = 4;
 /// How long another client's list is remembered. During that time, grants wait for the nodes that
 /// reported the list, even if they are distant.
-const MEMORY_NANOS: u64 = nanos(Duration::from_secs(3_600));
+const MEMORY_NANOS: u64 = nanos(Duration::from_hours(1));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Other {

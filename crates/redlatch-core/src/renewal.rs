@@ -11,8 +11,8 @@ use crate::time::{Instant, nanos};
 /// use core::time::Duration;
 /// use redlatch_core::Renewal;
 ///
-/// let renewal = Renewal::up_to(Duration::from_secs(3600));
-/// assert_eq!(renewal.max_hold(), Duration::from_secs(3600));
+/// let renewal = Renewal::up_to(Duration::from_hours(1));
+/// assert_eq!(renewal.max_hold(), Duration::from_hours(1));
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Renewal {

@@ -10,7 +10,7 @@ use crate::wire::{Compare, Dialect};
 /// How long an acquire waits for a lock that another client holds.
 pub const WAIT: Duration = Duration::from_secs(10);
 /// After this time, a client logs once that work without a hold limit still has its lock.
-pub const LONG_HOLD: Duration = Duration::from_secs(3_600);
+pub const LONG_HOLD: Duration = Duration::from_hours(1);
 /// The message that follows the lock's name after [`LONG_HOLD`].
 pub const HELD_LONG: &str =
     "has been held for an hour, and is renewed for as long as its work runs";
@@ -27,7 +27,7 @@ pub const REPLICA_PAUSE: Duration = Duration::from_secs(1);
 pub const LATE_TIMER: Duration = Duration::from_millis(50);
 /// The maximum time that a Cloudflare Worker's HTTP request may compute, with its clock frozen.
 // This is the limit on "CPU time" in <https://developers.cloudflare.com/workers/platform/limits/>.
-pub const MAX_COMPUTATION: Duration = Duration::from_secs(300);
+pub const MAX_COMPUTATION: Duration = Duration::from_mins(5);
 
 /// The request budget of one call, if each command is an HTTP request. The free plan of Cloudflare
 /// Workers allows 50 subrequests per invocation, and the application needs some too.

@@ -251,7 +251,7 @@ impl Node {
                 // Include the node's time in the reply if the proposal had to be corrected, or if
                 // the command was rejected. The client's own clock may be wrong.
                 let reports_time = corrected != *op || matches!(reply, Reply::Rejected { .. });
-                encode(op, &reply, Some(now).filter(|_| reports_time))
+                encode(op, &reply, reports_time.then_some(now))
             }
             Command::Inspect { names, fences } => self.inspect(now, names, fences),
             Command::DeclareFresh { marker } => {

@@ -175,7 +175,7 @@ fn a_release_deletes_what_its_own_attempts_left() {
         let mut cell = Cell::default();
         run(&mut cell, acquire(held, Some(100)));
         assert_eq!(run(&mut cell, release(released)), reply, "{held:?} {released:?}");
-        assert_eq!(cell.owner(NOW), Some(held).filter(|_| reply == REJECTED));
+        assert_eq!(cell.owner(NOW), (reply == REJECTED).then_some(held));
         assert_eq!(cell.fence, 100);
     }
 }

@@ -17,7 +17,7 @@ use crate::error::Error;
 /// # use std::time::Duration;
 /// let options = Options::new(Duration::from_secs(30))
 ///     .wait(Duration::from_secs(5))
-///     .renew_up_to(Duration::from_secs(3600));
+///     .renew_up_to(Duration::from_hours(1));
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {

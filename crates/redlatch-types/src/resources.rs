@@ -39,7 +39,7 @@ impl Resources {
     /// Strips the prefix that [`prefixed`](Self::prefixed) adds.
     #[doc(hidden)]
     pub fn without_prefix(&self, prefix: &[u8]) -> Self {
-        self.names().map(|name| name.strip_prefix(prefix).unwrap_or(name)).collect()
+        self.names().map(|name| name.trim_prefix(prefix)).collect()
     }
 
     /// Returns the names as the keys of one lock.

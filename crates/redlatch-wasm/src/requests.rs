@@ -22,7 +22,7 @@ const REQUESTS_PER_SECOND: u32 = 8;
 ///
 /// A waiter spends its whole budget, and a standby in `lead` waits for hours. Without this cap,
 /// such a standby would multiply the bill from a provider that charges for each command.
-const MAX_GROWING_WAIT: Duration = Duration::from_secs(120);
+const MAX_GROWING_WAIT: Duration = Duration::from_mins(2);
 /// The cap on the result of [`extra`], so that adding it to other budgets cannot overflow.
 const MAX_EXTRA: u32 = 1 << 30;
 

@@ -323,7 +323,7 @@ impl Builder {
     ///
     /// let redlatch = Redlatch::builder()
     ///     .node("redis://localhost")
-    ///     .restart_guard(Duration::from_secs(60))
+    ///     .restart_guard(Duration::from_mins(1))
     /// #   .in_memory()
     ///     .build()?;
     ///

@@ -33,7 +33,7 @@ impl ClientNames {
         let mut due = lock(&self.due);
         let is_due = now >= *due;
         if is_due {
-            *due = now.saturating_add(Duration::from_secs(3_600));
+            *due = now.saturating_add(Duration::from_hours(1));
         }
         is_due
     }

@@ -15,7 +15,7 @@ use super::runs::{FinishedRun, Reporter, Runner};
 use super::{Error, Verdict};
 
 /// The time limit for shrinking a failure, unless `--budget` is set.
-const MAX_SHRINKING: Duration = Duration::from_secs(300);
+const MAX_SHRINKING: Duration = Duration::from_mins(5);
 /// How many times to run each simpler plan during shrinking. One run is not enough, because
 /// failures on real machines do not always reproduce.
 const RUNS_PER_CANDIDATE: usize = 2;

@@ -152,7 +152,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 
 fn parse_outage(text: &str) -> Result<Duration, String> {
     let length = super::parse_duration(text)?;
-    let range = Duration::from_millis(100)..=Duration::from_secs(3_600);
+    let range = Duration::from_millis(100)..=Duration::from_hours(1);
     if !range.contains(&length) {
         return Err("it must be 100ms to 1h".to_owned());
     }

@@ -80,7 +80,7 @@ impl Times {
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = super::parse_duration(text)?;
-    let range = Duration::from_millis(500)..=Duration::from_secs(600);
+    let range = Duration::from_millis(500)..=Duration::from_mins(10);
     if !range.contains(&ttl) {
         return Err("it must be 500ms to 10m".to_owned());
     }

@@ -28,7 +28,7 @@ use super::stress::clients_command;
 use super::{CommandLine, Error, Verdict, commit, heading, live, random_seed, write};
 
 /// The approximate length of a round, which runs every check once.
-const ROUND: Duration = Duration::from_secs(900);
+const ROUND: Duration = Duration::from_mins(15);
 /// The same numbers of clients and nodes as the other commands use by default.
 const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
 /// How many scenarios run at the same time.

@@ -279,7 +279,7 @@ impl Found {
     pub fn caused_by(self, cause: Cause) -> Self {
         // Don't record a cause for a crash. A client that crashes breaks every rule, so the rule
         // does not identify the bug.
-        Self { cause: Some(cause).filter(|_| self.harm() != Harm::Crash), ..self }
+        Self { cause: (self.harm() != Harm::Crash).then_some(cause), ..self }
     }
 
     /// Downgrades the finding to a warning.

@@ -20,7 +20,7 @@ use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, t
 #[doc(hidden)]
 pub const VERSION: u32 = 1;
 /// The maximum length of a run, before scaling. Most runs take two seconds.
-pub(super) const MAX_RUN: Duration = Duration::from_secs(180);
+pub(super) const MAX_RUN: Duration = Duration::from_mins(3);
 /// The lower bound for clock drift in calculations: a clock that runs at a tenth of the true speed.
 /// The calculations divide by the clock's speed, so that speed must not be zero.
 pub(super) const MIN_RATE_PPM: i32 = -900_000;

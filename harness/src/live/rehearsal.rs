@@ -54,7 +54,7 @@ const CLIENTS: usize = 1;
 /// The index of that client.
 const ONLY_CLIENT: usize = 0;
 /// How long the first faults may take to come into effect. Stopping containers can be slow.
-const ONSET_TIMEOUT: Duration = Duration::from_secs(120);
+const ONSET_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Real servers, each behind a proxy that can inject faults. Dropping it stops them.
 #[derive(Debug)]

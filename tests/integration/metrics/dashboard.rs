@@ -60,10 +60,10 @@ fn the_dashboard_knows_the_labels_and_their_values() {
         let query = query.replace("=~", "=");
         // Every second piece is between quotes.
         let pieces: Vec<&str> = query.split('"').collect();
-        for matcher in pieces.chunks_exact(2) {
-            let label = matcher[0].rsplit(['{', ',']).next().expect("a piece");
+        for [before, pattern] in pieces.as_chunks().0 {
+            let label = before.rsplit(['{', ',']).next().expect("a piece");
             let label = label.strip_suffix('=').expect("a matcher");
-            for word in matcher[1].split('|').filter(|word| *word != "$job") {
+            for word in pattern.split('|').filter(|word| *word != "$job") {
                 assert!(values(label).contains(word), "{title}: {label} is never {word}");
             }
         }

@@ -690,7 +690,7 @@ impl Endpoint {
 
 impl Entry {
     fn resource(&self, key_prefix: &str) -> &str {
-        self.key.strip_prefix(key_prefix).unwrap_or(&self.key)
+        self.key.trim_prefix(key_prefix)
     }
 
     /// Returns `true` if the lock was lost, and the application has not released it yet. The

@@ -83,7 +83,7 @@ impl Server {
             return Err(ENCODE.into());
         }
 
-        let authority = authority.strip_suffix(':').unwrap_or(authority);
+        let authority = authority.trim_suffix(':');
         let mut node = Node::parse(&format!("{scheme}://{authority}")).map_err(|_| INVALID_HOST)?;
         node.address = normalized(&node.address)?;
         node.database = database_of(path, &query)?;

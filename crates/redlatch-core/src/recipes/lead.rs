@@ -5,7 +5,7 @@ use core::time::Duration;
 use super::Failure;
 
 /// How long a candidate waits in the queues of the nodes before it joins them again.
-pub const CAMPAIGN: Duration = Duration::from_secs(3_600);
+pub const CAMPAIGN: Duration = Duration::from_hours(1);
 /// The pause after a term as leader, or after a campaign (one try to be elected) that has found the
 /// lock held. With some options, a term or a campaign ends immediately, so `lead` would spin
 /// without this pause.

@@ -40,7 +40,7 @@ pub const PERMITS_OUT_OF_RANGE: Refusal = "a semaphore has 1 to 100 permits";
 /// The longest time for which the nodes remember the number of permits. Clients store that number
 /// on the nodes to detect that another client uses a different number. The nodes forget it sooner
 /// if the fence retention is shorter.
-pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
+pub const COUNT_RETENTION: Duration = Duration::from_hours(24);
 /// A client that acquires or holds a permit stores its number again after this part of the time for
 /// which the nodes remember it. A higher value leaves too little room for a late timer, and a lower
 /// one costs a Worker more requests.

@@ -38,7 +38,7 @@ pub const SHARD_SAMPLES: u64 = 64;
 /// succeed: the server may have been busy, or an operator may have loaded the script since.
 pub const MIN_CHECK_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum backoff between two shard checks.
-pub const MAX_CHECK_PAUSE: Duration = Duration::from_secs(60);
+pub const MAX_CHECK_PAUSE: Duration = Duration::from_mins(1);
 
 /// Returns the part of a lock's key on which all commands of a batch must agree: the name up to and
 /// including its first colon, or nothing if it has none. The key begins with `prefix_len` bytes of

@@ -43,7 +43,7 @@ use crate::names::{ACCEPTED, JOIN, QUARANTINED, REJECTED, TURN};
 use crate::queue::Standing;
 
 /// The time that is reported for a quarantine whose key has no expiry, as after a `PERSIST`.
-const ENDLESS_QUARANTINE: Duration = Duration::from_secs(24 * 60 * 60);
+const ENDLESS_QUARANTINE: Duration = Duration::from_hours(24);
 
 /// One Redis value, as a node returned it. Attributes, maps and pushes never occur in a reply to
 /// these commands. `Debug` hides strings: a token may be among them.

@@ -30,7 +30,7 @@ pub enum Dialect {
 
 impl Dialect {
     /// How long fence numbers are kept by default: five minutes.
-    pub const FENCE_RETENTION: Duration = Duration::from_secs(5 * 60);
+    pub const FENCE_RETENTION: Duration = Duration::from_mins(5);
     /// Scripts without a restart guard.
     pub const SCRIPTS: Self =
         Self::Scripts { restart_guard: None, fence_retention: Self::FENCE_RETENTION };

@@ -6,7 +6,7 @@ use core::time::Duration;
 use crate::names::{FENCE, OWN_PREFIX};
 
 /// How long a node keeps a client's name, which shows operators who holds a lock.
-pub const CLIENT_NAME_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+pub const CLIENT_NAME_RETENTION: Duration = Duration::from_hours(24);
 
 const MAX_KEYS: usize = 8;
 

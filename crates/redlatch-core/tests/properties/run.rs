@@ -304,7 +304,7 @@ impl Run {
             self.oracle.untidy();
         }
         match drain {
-            Drain::Everything => self.drain(Some(&input).filter(|_| result.is_ok()))?,
+            Drain::Everything => self.drain(result.is_ok().then_some(&input))?,
             Drain::Commands(some) => self.commands(some.into())?,
             Drain::Majority => self.commands(self.setup.majority())?,
         }

@@ -52,7 +52,7 @@ impl Redlatch {
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
     /// # fn main() -> Done { run(async |redlatch| {
-    /// let lease = redlatch.acquire("order", Duration::from_secs(600)).await?.hand_over()?;
+    /// let lease = redlatch.acquire("order", Duration::from_mins(10)).await?.hand_over()?;
     ///
     /// // In the invocation that receives `lease`:
     /// let guard = redlatch.adopt(&lease)?;

@@ -57,7 +57,7 @@ pub(super) fn start_timer(wake: &Function, delay: Duration) -> JsValue {
     // `io/io-context.c++` of workerd 1.20260426.
     let ms = delay.as_nanos().div_ceil(1_000_000);
 
-    // Cap the delay at `i32::MAX` ms. Node.js 20 fires a timer with a longer delay after 1 ms: see
+    // Cap the delay at `i32::MAX` ms. Node.js 26 fires a timer with a longer delay after 1 ms: see
     // `TIMEOUT_MAX` in its `lib/internal/timers.js`. Waking up early at the cap does no harm.
     let ms = i32::try_from(ms).unwrap_or(i32::MAX);
     set_timeout(wake, ms.unsigned_abs()).unwrap_or_default()

@@ -46,7 +46,7 @@ mod tests {
     }
 
     fn with_renewal() -> Config {
-        config().with_renewal(Renewal::up_to(Duration::from_secs(60)))
+        config().with_renewal(Renewal::up_to(Duration::from_mins(1)))
     }
 
     fn lease(number: u8) -> Lease {

@@ -295,7 +295,7 @@ fn keep_alive(
     #[cfg(unix)]
     let _refused = rustix::net::sockopt::set_socket_keepalive(stream, true);
     #[cfg(any(target_os = "linux", target_os = "macos"))]
-    let _refused = rustix::net::sockopt::set_tcp_keepidle(stream, Duration::from_secs(60));
+    let _refused = rustix::net::sockopt::set_tcp_keepidle(stream, Duration::from_mins(1));
 }
 
 /// Returns the settings for connecting to the server of `client` with these credentials.

@@ -38,7 +38,7 @@ impl Redlatch {
     /// use redlatch::Error;
     ///
     /// let today = "2026-12-24"; // the time for which the job is scheduled, not the current one
-    /// let keep = Duration::from_secs(600);
+    /// let keep = Duration::from_mins(10);
     /// let work = async |_lock| Ok::<_, Error>("written");
     ///
     /// assert_eq!(redlatch.once("report", today, keep, work).await?, Some("written"));
@@ -81,7 +81,7 @@ impl Redlatch {
     /// use redlatch::{Error, Outcome};
     ///
     /// let today = "2026-12-24";
-    /// let keep = Duration::from_secs(600);
+    /// let keep = Duration::from_mins(10);
     /// let work = async |_lock| Ok::<_, Error>("written");
     ///
     /// assert_eq!(redlatch.run_once("report", today, keep, work).await?, Outcome::Ran("written"));
@@ -139,7 +139,7 @@ impl Redlatch {
     /// use redlatch::Error;
     ///
     /// let today = "2026-12-24";
-    /// let keep = Duration::from_secs(600);
+    /// let keep = Duration::from_mins(10);
     /// let work = async |_lock| Ok::<_, Error>("written");
     ///
     /// assert!(!redlatch.is_done("report", today).await?);

@@ -15,7 +15,7 @@ use crate::{clock, inspect};
 
 /// The ttl of the lease that `revoke_now` builds in order to release the lock. It only has to
 /// outlast that release.
-const RELEASE_TTL: Duration = Duration::from_secs(60);
+const RELEASE_TTL: Duration = Duration::from_mins(1);
 /// The vote of a node that has no key to revoke.
 const FREE: Vote = Vote::Rejected { remaining: None };
 

@@ -23,7 +23,7 @@ use super::tokens::Tokens;
 use crate::system::Outbox;
 
 /// The idle time after which a server closes a connection that has no subscription.
-const MAX_IDLE: Duration = Duration::from_secs(60);
+const MAX_IDLE: Duration = Duration::from_mins(1);
 /// Every nth connection finds the node's script cache empty, as after a restart.
 const NO_SCRIPTS_EVERY: u32 = 4;
 /// Every nth connection accepts only [`NARROW_BYTES`] at a time, to test partial writes.

@@ -226,9 +226,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
             state.nodes[node] = self.intern_node(NodeState::new(self.empty_cell, fence, &waiters));
         }
 
-        for client in 0..bounds.clients {
-            let client_state = ClientState::new(&self.setup, client as u8, bounds);
-            state.clients[client] = self.intern_client(client_state);
+        for (client, id) in (0..).zip(&mut state.clients[..bounds.clients]) {
+            *id = self.intern_client(ClientState::new(&self.setup, client, bounds));
         }
         state
     }

@@ -415,7 +415,7 @@ mod tests {
     fn an_overflown_validity_is_a_long_one_and_no_panic() {
         let line = "{\"id\":1,\"ok\":true,\"handle\":\"h\",\"valid_ms\":18446744073709551399}";
         let grant = done(line).grant().expect("a grant");
-        assert_eq!(grant.valid, Duration::from_secs(86_400));
+        assert_eq!(grant.valid, Duration::from_hours(24));
     }
 
     #[test]

@@ -53,10 +53,10 @@ const SHORT_ID_LENGTH: usize = 12;
 const PRELOAD_LABEL: &str = "redlatch.preload";
 
 /// The timeout for Docker calls. A container starts in 0.5 s, but much later on a busy engine.
-const ENGINE_TIMEOUT: Duration = Duration::from_secs(60);
+const ENGINE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The timeout for pulling an image, which is about 50 MB.
-const PULL_TIMEOUT: Duration = Duration::from_secs(300);
+const PULL_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Advice for a machine without a Docker engine.
 const NO_ENGINE: &str = "no Docker engine answers; install and start one (Debian: sudo apt-get install docker.io), or set DOCKER_HOST";

@@ -44,7 +44,7 @@ impl Memory {
     /// The minimum run length for checking the heap's growth.
     ///
     /// Clients open connections on demand, so the heap grows for a minute or two without a leak.
-    pub const LONG: Duration = Duration::from_secs(5 * 60);
+    pub const LONG: Duration = Duration::from_mins(5);
     /// The heap growth per interval that is tolerated as noise, in bytes. The heap fluctuates
     /// because the number of pending locks varies.
     pub const NOISE: u64 = 192 << 10;
@@ -137,7 +137,7 @@ fn lowest_per_stretch(samples: &[Sample], run_length: Duration) -> Vec<Sample> {
 /// `stretches` has one sample for each interval, from `lowest_per_stretch`.
 fn median_growth(stretches: &[Sample]) -> u64 {
     let mut growths: Vec<u64> =
-        stretches.windows(2).map(|pair| pair[1].heap.saturating_sub(pair[0].heap)).collect();
+        stretches.array_windows().map(|[old, new]| new.heap.saturating_sub(old.heap)).collect();
     growths.sort_unstable();
     growths.get(growths.len() / 2).copied().unwrap_or(0)
 }

@@ -7,15 +7,12 @@ interface Waiting {
     stop(): void;
 }
 
-// Keeps one entry, and so one listener, for each signal. Node.js 20 prints a
-// `MaxListenersExceededWarning` at a signal's eleventh listener (`lib/internal/event_target.js`).
-// In Node.js 24.21, a signal has no such limit.
 const waiting = new WeakMap<Signal, Waiting>();
 
 /**
  * Calls `callback` when the signal aborts, and returns a function that unregisters it. A signal
  * gets one listener, however many locks wait: a service often shares one signal among all calls,
- * and Node.js warns of more than ten listeners.
+ * and Node.js walks through all of a signal's listeners to add one.
  */
 export function onAbort(signal: Signal | undefined, callback: () => void): () => void {
     if (signal === undefined) return ignore;

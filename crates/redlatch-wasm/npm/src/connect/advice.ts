@@ -158,8 +158,8 @@ function ofTransport(
     }
     if (step !== "tls" || /cert/i.test(words)) return undefined;
 
-    // Detect a server that closed the connection during the handshake. Node.js 20 reports any such
-    // close as `ECONNRESET` (`onConnectEnd` in `lib/_tls_wrap.js`), so that code does not prove a
+    // Detect a server that closed the connection during the handshake. Node.js 26 reports any such
+    // close as `ECONNRESET` (`onConnectEnd` in `internal/tls/wrap`), so that code does not prove a
     // reset. Deno 2.8.0 has the same code (`ext/node/polyfills/_tls_wrap.js`), but Deno 1.1 says
     // "tls handshake eof" (denoland/deno#6427). What the Deno versions between them report is
     // unconfirmed. If no close is detected, the only advice is to turn TLS off.

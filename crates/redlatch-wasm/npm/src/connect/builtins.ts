@@ -27,9 +27,8 @@ interface Net {
 
 declare const process: {
     readonly versions: object;
-    getBuiltinModule?(name: string): unknown;
+    getBuiltinModule(name: string): unknown;
 };
-declare function require(name: string): unknown;
 
 /** Returns `true` if the runtime has sockets that outlive a request. */
 export function hasSockets(): boolean {
@@ -43,11 +42,11 @@ export function hasSockets(): boolean {
 }
 
 export function net(): Net {
-    return (process.getBuiltinModule?.("node:net") ?? require("node:net")) as Net;
+    return process.getBuiltinModule("node:net") as Net;
 }
 
 export function tls(): Tls {
-    return (process.getBuiltinModule?.("node:tls") ?? require("node:tls")) as Tls;
+    return process.getBuiltinModule("node:tls") as Tls;
 }
 
 /** Returns `true` in Node.js itself, as opposed to a runtime that only provides its modules. */

@@ -29,8 +29,8 @@ const TCP_OPTIONS = {
     keepAlive: true,
     keepAliveInitialDelay: 30_000,
     // Allow more time for each IP address. By default, Node.js gives each address of a host but the
-    // last only 250 ms to connect, so a distant server may never be reached. See
-    // `net.getDefaultAutoSelectFamilyAttemptTimeout()` in Node.js 20 and 24.
+    // last only 500 ms to connect, so a distant server may never be reached. See
+    // `net.getDefaultAutoSelectFamilyAttemptTimeout()` in Node.js 26.
     autoSelectFamilyAttemptTimeout: 750,
 };
 
@@ -213,14 +213,14 @@ export class Connection {
             new NodeError("the server has closed the connection", "ECONNRESET");
 
         socket.unref();
-        // Call `unref` again once connected. Node.js 20 makes a new handle for each address of a
+        // Call `unref` again once connected. Node.js 26 makes a new handle for each address of a
         // host that it tries, and the new handle loses the `unref` (`kReinitializeHandle` in
         // `lib/net.js`). The socket would otherwise keep the process alive.
         socket.on("connect", () => socket.unref());
         socket.on("end", () => this.reset(closed()));
         socket.on("close", () => this.close(closed()));
         // Report the last inner error of an `AggregateError`. If all addresses of a host fail,
-        // Node.js 20 emits one without a message (`internalConnectMultiple` in `lib/net.js`), so
+        // Node.js 26 emits one without a message (`internalConnectMultiple` in `lib/net.js`), so
         // the user would not learn the reason.
         return socket.on("error", (error) =>
             this.close(nodeError((error as AggregateError).errors?.at(-1) ?? error)),

@@ -62,7 +62,7 @@ function hasMockTimers(): boolean {
 
     const timer = setTimeout(() => {});
     clearTimeout(timer);
-    // A real timer of Node.js 20 has `_idleTimeout` (`lib/internal/timers.js`), and a mocked timer
+    // A real timer of Node.js 26 has `_idleTimeout` (`lib/internal/timers.js`), and a mocked timer
     // does not.
     timers = { start: setTimeout, areMocks: isNode() && !("_idleTimeout" in Object(timer)) };
     return timers.areMocks;

@@ -120,7 +120,7 @@ function openServers(): Server[] {
 }
 
 function checkTls(tls: { readonly ca?: unknown }): void {
-    // Check `ca` ourselves. `tls.createSecureContext` of Node.js 20 silently ignores a `ca` that is
+    // Check `ca` ourselves. `tls.createSecureContext` of Node.js 26 silently ignores a `ca` that is
     // not a certificate, such as a file name. It then trusts no server, and our error would advise
     // the user to pass `ca`, which they already did.
     const items = [tls.ca].flat();

@@ -157,7 +157,7 @@ export class Round {
         if (this.isRelease) {
             this.#timeOutAfter(RELEASE_STEPS, Math.ceil(this.timeout / RELEASE_STEPS));
         } else {
-            // Add a margin for rounding. Node.js 20 counts a timer's delay and its start in whole
+            // Add a margin for rounding. Node.js 26 counts a timer's delay and its start in whole
             // ms, so it can fire up to 2 ms early (`insert` in `lib/internal/timers.js`). If the
             // requests were aborted before the module's deadline, a wait that has merely run out
             // would be reported as an outage.

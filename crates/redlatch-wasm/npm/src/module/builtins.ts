@@ -1,19 +1,16 @@
 // The built-in modules of Node.js, which the Node.js build uses in place of imports and globals.
 //
-// Each module is loaded by `process.getBuiltinModule`, or else by `require`, because either may be
-// missing. A bundle that is an ES module has no `require`. Node.js before 20.16, Deno before 2.1
-// (denoland/deno#26833) and Bun before 1.2.6 (oven-sh/bun#12161) have no
-// `process.getBuiltinModule`. The globals are no alternative: Jest 30's environment jsdom lacks
-// `TextEncoder` and `crypto.subtle`. package.test.js has a test for each of these cases.
+// They are loaded by `process.getBuiltinModule`, because a bundle that is an ES module has no
+// `require`. The globals are no alternative: Jest 30's environment jsdom lacks `TextEncoder` and
+// `crypto.subtle`. package.test.js has a test for both cases.
 
 // biome-ignore lint/suspicious/noExplicitAny: the package is compiled without the types of Node
 type Module = any;
 
-declare const process: { getBuiltinModule?(name: string): Module };
-declare function require(name: string): Module;
+declare const process: { getBuiltinModule(name: string): Module };
 
-const events = process.getBuiltinModule?.("node:events") ?? require("node:events");
-const util = process.getBuiltinModule?.("node:util") ?? require("node:util");
+const events = process.getBuiltinModule("node:events");
+const util = process.getBuiltinModule("node:util");
 
 export const { EventEmitter } = events;
 export const { TextDecoder, TextEncoder } = util;
@@ -25,7 +22,7 @@ let loaded: Module;
  * take another 8 ms.
  */
 function nodeCrypto(): Module {
-    return (loaded ??= process.getBuiltinModule?.("node:crypto") ?? require("node:crypto"));
+    return (loaded ??= process.getBuiltinModule("node:crypto"));
 }
 
 /**

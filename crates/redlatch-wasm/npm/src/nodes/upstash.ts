@@ -72,7 +72,7 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
     }
 
     // Redact each whitespace-separated part of the token separately. If the token contains a line
-    // break, the `fetch` of Node.js 20 refuses the header, and quotes it in its error, minus any
+    // break, the `fetch` of Node.js 26 refuses the header, and quotes it in its error, minus any
     // trailing line break. A search for the whole token would not match that quotation, so the
     // token would leak.
     const secrets = token.split(/\s+/);

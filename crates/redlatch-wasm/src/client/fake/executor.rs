@@ -16,7 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use crate::client::{Runtime, Task};
 
 /// The wall clock begins in 2027.
-const START: Duration = Duration::from_secs(1_800_000_000);
+const START: Duration = Duration::from_hours(500000);
 /// The minimum duration of a sleep. The nodes reply instantly, so retries without a delay would
 /// keep the clock from advancing.
 const MIN_SLEEP: Duration = Duration::from_millis(1);

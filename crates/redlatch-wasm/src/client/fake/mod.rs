@@ -31,7 +31,7 @@
 //!     assert_eq!(report(&redlatch, async || {}).await, 409);
 //!     fake.free("report");
 //!
-//!     let slow = async || fake.sleep(Duration::from_secs(600)).await; // returns at once
+//!     let slow = async || fake.sleep(Duration::from_mins(10)).await; // returns at once
 //!     assert_eq!(report(&redlatch, slow).await, 200);
 //!     assert_eq!(report(&redlatch, async || assert!(fake.lose("report"))).await, 500);
 //!

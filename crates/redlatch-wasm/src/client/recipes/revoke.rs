@@ -15,7 +15,7 @@ use crate::nodes::NodeError;
 
 /// The ttl of a temporary lease: `revoke_now` deletes a revoked lock by adopting it as a lease and
 /// releasing that. The lease only has to outlast the release.
-const RELEASE_TTL: Duration = Duration::from_secs(60);
+const RELEASE_TTL: Duration = Duration::from_mins(1);
 /// The vote of a node that has no key to revoke.
 const FREE: Vote = Vote::Rejected { remaining: None };
 

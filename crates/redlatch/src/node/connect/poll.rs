@@ -30,7 +30,7 @@ const AFTER_MAJORITY: Duration = Duration::from_millis(20);
 const DOWN_MS: u64 = 3000;
 /// How long to stop sending `SENTINEL MASTER` to a sentinel that has refused it. Each refusal adds
 /// an entry to the sentinel's ACL log.
-const REFUSAL_BACKOFF: Duration = Duration::from_secs(60);
+const REFUSAL_BACKOFF: Duration = Duration::from_mins(1);
 
 const LOGIN: &str =
     "(sentinels have their own login, which is set by `?sentinel_username=…&sentinel_password=…`)";

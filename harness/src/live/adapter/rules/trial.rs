@@ -21,7 +21,7 @@ pub(super) const RESOURCE: &str = "report";
 pub(in crate::live) const MAX_START: Duration = Duration::from_secs(30);
 
 /// The ttl of locks that must not expire during a test.
-pub(super) const LONG_TTL: Duration = Duration::from_secs(120);
+pub(super) const LONG_TTL: Duration = Duration::from_mins(2);
 /// A ttl that also outlasts a test, but whose keys are easy to distinguish from keys with
 /// `LONG_TTL`.
 pub(super) const MEDIUM_TTL: Duration = Duration::from_secs(30);
