@@ -178,8 +178,9 @@ fn dependencies_are_permissively_licensed_and_come_from_the_registry() {
 }
 
 /// The crates that may appear in two versions. Each version of `metrics` has its own feature. For
-/// the other crates, ring and redis-rs have not upgraded to the latest version yet.
-const IN_TWO_VERSIONS: [&str; 4] = ["getrandom", "metrics", "syn", "windows-sys"];
+/// the other crates, ring, redis-rs and mio have not upgraded to the latest version yet. Each
+/// version of `windows-sys` brings its own `windows-link`.
+const IN_TWO_VERSIONS: [&str; 5] = ["getrandom", "metrics", "syn", "windows-link", "windows-sys"];
 
 /// Users would have to build and trust both versions.
 #[test]

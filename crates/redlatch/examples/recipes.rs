@@ -18,7 +18,7 @@ async fn work(what: &str, fence: Option<u64>) {
 
 async fn run_once(redlatch: &Redlatch) -> Result<(), Box<dyn Error>> {
     let scheduled = "2026-12-24"; // not the current time, which differs between replicas
-    let keep = Duration::from_secs(600);
+    let keep = Duration::from_mins(10);
     let result = redlatch.once("nightly-report", scheduled, keep, async |lock| {
         work("writing the report", lock.fence()).await;
         Ok::<_, redlatch::Error>("done")

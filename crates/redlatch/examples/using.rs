@@ -27,21 +27,21 @@ pub(crate) async fn run(redlatch: &Redlatch) -> Result<(), Error> {
         Err(error) => return Err(error),
     }
 
-    let options = redlatch::Options::new(ttl).wait(Duration::from_secs(60));
+    let options = redlatch::Options::new(ttl).wait(Duration::from_mins(1));
     tokio::select! {
         guard = redlatch.acquire("report", options) => guard?.release().await?,
         _ = tokio::signal::ctrl_c() => println!("cancelled"),
     }
 
-    let long = Duration::from_secs(120);
+    let long = Duration::from_mins(2);
     redlatch.using("report", long, async |lock| println!("{:?} left", lock.remaining())).await?;
 
     let guard = redlatch.acquire("report", ttl).await?;
     guard.extend().await?;
-    guard.extend_for(Duration::from_secs(300)).await?;
+    guard.extend_for(Duration::from_mins(5)).await?;
     guard.release().await?;
 
-    let renewed = redlatch::Options::new(ttl).renew_up_to(Duration::from_secs(3600));
+    let renewed = redlatch::Options::new(ttl).renew_up_to(Duration::from_hours(1));
     let guard = redlatch.acquire("report", renewed).await?;
     tokio::select! {
         _ = write(guard.fence()) => {}

@@ -107,7 +107,7 @@ impl Adapter {
             config = config.with_node_timeout(node_timeout)?;
         }
         if request["op"] == "acquire_renewed" {
-            config = config.with_renewal(Renewal::up_to(Duration::from_secs(3_600)));
+            config = config.with_renewal(Renewal::up_to(Duration::from_hours(1)));
         }
 
         let guard = acquire(resource, config)?;
