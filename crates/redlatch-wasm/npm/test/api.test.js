@@ -27,7 +27,8 @@ const memories = [];
 WebAssembly.Instance = class extends WebAssembly.Instance {
     constructor(...args) {
         super(...args);
-        memories.push(Object.values(this.exports).find((value) => value instanceof WebAssembly.Memory));
+        // The `fetch` of Node.js makes an instance too.
+        if ("core_acquire" in this.exports) memories.push(this.exports.memory);
     }
 };
 

@@ -189,7 +189,7 @@ const runs = {
     async cron(file) {
         const { url, close } = await startMiniflare(file, { unsafeTriggerHandlers: true });
         try {
-            assert.equal(await (await fetch(`${url}/cdn-cgi/handler/scheduled?time=${Date.UTC(2026, 11, 24, 3)}`)).text(), "ok");
+            assert.equal(await (await fetch(`${url}/cdn-cgi/local/scheduled?time=${Date.UTC(2026, 11, 24, 3)}`)).text(), "ok");
             assert.equal(await proxies.actions.redis({ node: 0, args: ["EXISTS", "lock:report@2026-12-24"] }), 1);
         } finally {
             await close();

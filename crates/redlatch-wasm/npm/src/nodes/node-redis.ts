@@ -3,7 +3,7 @@ import { InvalidRequestError } from "../base/error.js";
 import { sendError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { type Server, addressOf } from "./address.js";
-import { refuseLibrary } from "./library.js";
+import { libraryOf, refuseLibrary } from "./library.js";
 import { watchAuth } from "./auth.js";
 import {
     type Subscribe,
@@ -64,10 +64,8 @@ export function nodeRedis(client: NodeRedisLike | NodeRedisRouter, name?: string
 }
 
 function checkNodeRedis(client: any): void {
-    // ioredis and node-redis 3 have a `sendCommand` with other arguments.
-    if (!client.sendCommand || client.defineCommand || client.send_command) {
-        refuseLibrary("nodeRedis", client);
-    }
+    // ioredis, GLIDE 2.6 and node-redis 3 have a `sendCommand` with other arguments.
+    if (libraryOf(client)?.[0] !== "sendCommand") refuseLibrary("nodeRedis", client);
 
     const refuse = (what: string): never => {
         throw new InvalidRequestError(`\`nodeRedis\` cannot use ${what}`);
