@@ -262,8 +262,9 @@ test("ioredis keeps its connection unless the primary has changed, and the clien
 test("ioredis reconnects only once for a name that leads to its own server", async (t) => {
     const redis = await ioredisBy(t, [{ names: former, epoch: 0 }]);
     // As in a runtime whose sockets spell an address in another way.
+    const other = { value: "other" };
     const hideAddress = () =>
-        Object.defineProperty(redis.stream, "remoteAddress", { value: "other" });
+        Object.defineProperties(redis.stream, { remoteAddress: other, _host: other });
     hideAddress();
     ioredis(redis.on("ready", hideAddress));
     await sleep(3500);

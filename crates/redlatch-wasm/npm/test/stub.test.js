@@ -22,7 +22,7 @@ async function post(path, body, headers = {}) {
 }
 
 test("the official client sets and gets, also what is not ASCII, in base64", async () => {
-    const redis = official();
+    const redis = official({ responseEncoding: "base64" });
     assert.equal(await redis.set("key", "grüße ✓"), "OK");
     assert.equal(await redis.get("key"), "grüße ✓");
     assert.equal(await redis.get("none"), null);
