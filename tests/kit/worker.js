@@ -102,16 +102,16 @@ export async function startMiniflare(program, options = {}) {
 /** The modules of a Worker in Rust. The first is its entry point. */
 function modulesIn(root) {
     const moduleOf = (file) => ({ type: file.endsWith(".wasm") ? "CompiledWasm" : "ESModule", path: join(root, file) });
+    if (!existsSync(root)) throw new Error(`${root} is not there; run just test-worker-rs`);
+    const files = readdirSync(root, { recursive: true }).filter((file) => /\.(js|wasm)$/.test(file));
     // This is the result of worker-build.
-    if (existsSync(join(root, "index.js"))) return ["index.js", "index_bg.wasm"].map(moduleOf);
+    if (files.includes("index.js")) return [...new Set(["index.js", ...files])].map(moduleOf);
 
-    if (!existsSync(join(root, "core.js"))) throw new Error(`${root} is not there; run just test-worker-rs`);
-    const scripts = readdirSync(root, { recursive: true }).filter((file) => file.endsWith(".js"));
     const entry = `import module from "./core_bg.wasm";
         import { fetch, initSync } from "./core.js";
         initSync({ module });
         export default { fetch };`;
-    return [{ ...moduleOf("worker.js"), contents: entry }, ...["core_bg.wasm", ...scripts].map(moduleOf)];
+    return [{ ...moduleOf("worker.js"), contents: entry }, ...files.map(moduleOf)];
 }
 
 /**
