@@ -156,14 +156,18 @@ impl Size {
     /// Goes back to the size that the link has carried before an outage. The backlog would fill a
     /// larger window in one burst, and queue on a narrow link until its attempts time out.
     ///
-    /// A stall changes nothing, unless the client's own commands may have caused it.
+    /// A stall changes nothing, unless the client's own commands may have caused it, or it has
+    /// delayed replies beyond the timeout while calls are failing anyway. The next stall would then
+    /// bury a whole window on the link.
     pub(super) fn after_outage(&mut self, now: Instant, ending: Ending) {
-        let is_congested = self.latest.is_some_and(|link| link.is_congested());
-        if ending == Ending::Stall && !is_congested {
+        let is_careful = now < self.careful_until;
+        let is_too_large =
+            |link: Measurement| link.is_congested() || (is_careful && link.is_late());
+        if ending == Ending::Stall && !self.latest.is_some_and(is_too_large) {
             return;
         }
 
-        let carried = self.latest.map_or(0, |link| link.in_flight);
+        let carried = self.latest.map_or(0, |link| link.carried());
         self.slots = self.slots.min(carried.max(self.bounds.initial));
         if ending != Ending::Outage {
             self.full_until = now.saturating_add(MEMORY);
@@ -256,6 +260,16 @@ impl Measurement {
     /// Returns `true` if the queueing delay has used half of what the base leaves of the timeout.
     fn is_congested(&self) -> bool {
         self.exceeds(self.base.midpoint(self.timeout))
+    }
+
+    /// Returns how many attempts the link has carried in time. A reply that took longer than the
+    /// timeout proves only a part of its `in_flight`, and each of those attempts brings a release.
+    fn carried(&self) -> u32 {
+        if self.is_late() { self.slots_for(self.timeout / 2) } else { self.in_flight }
+    }
+
+    const fn is_late(&self) -> bool {
+        self.latency > self.timeout
     }
 
     /// Returns the size at which a full link would have this `latency`, by Little's law.

@@ -8,6 +8,7 @@ mod hold;
 mod late;
 mod lead;
 mod lists;
+mod load;
 mod poller;
 mod queue;
 mod release;
