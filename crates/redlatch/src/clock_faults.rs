@@ -16,13 +16,12 @@
 //! # Ok(()) }
 //! ```
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use redlatch_core::Instant;
 
-use crate::environment::{self, Environment, OF_PROCESS, Sleep};
+use crate::environment::{self, Environment, OF_PROCESS, Sleep, System};
 use crate::sync::lock;
 
 const MILLION: i128 = 1_000_000;
@@ -55,27 +54,24 @@ pub fn jump(by: Duration) {
     course.read = course.read.saturating_add(by);
 }
 
-static FOLLOWS_TOKIO: AtomicBool = AtomicBool::new(false);
+/// The times on tokio's clock and on the wall clock when the clocks began to follow tokio.
+static TOKIO_ORIGIN: OnceLock<(tokio::time::Instant, Duration)> = OnceLock::new();
 
-/// Uses the clock of tokio's timers, which a runtime can pause and advance. With
-/// [`Builder::runtime`] and [`Builder::connection`], a client then runs in simulated time. Call
-/// this on that runtime, before you create a client.
+/// Uses the clock of tokio's timers, which a runtime can pause and advance, also as the wall clock.
+/// With [`Builder::runtime`] and [`Builder::connection`], a client then runs in simulated time.
+/// Call this on that runtime, before you create a client.
 ///
 /// [`Builder::runtime`]: crate::Builder::runtime
 /// [`Builder::connection`]: crate::Builder::connection
 pub fn follow_tokio() {
     install();
-    FOLLOWS_TOKIO.store(true, Ordering::SeqCst);
+    TOKIO_ORIGIN.get_or_init(|| (tokio::time::Instant::now(), System.wall()));
 }
 
 /// Returns tokio's time, if the clock follows tokio.
 fn tokio_time() -> Option<Instant> {
-    static ORIGIN: OnceLock<tokio::time::Instant> = OnceLock::new();
-    FOLLOWS_TOKIO.load(Ordering::Relaxed).then(|| {
-        let now = tokio::time::Instant::now();
-        let origin = *ORIGIN.get_or_init(|| now);
-        Instant::from_duration(Duration::from_secs(1) + (now - origin))
-    })
+    let (origin, _) = TOKIO_ORIGIN.get()?;
+    Some(Instant::from_duration(Duration::from_secs(1) + origin.elapsed()))
 }
 
 /// The real system, but with a faulty clock.
@@ -85,6 +81,10 @@ impl Environment for WrongClock {
     fn now(&self) -> Instant {
         let machine = tokio_time().unwrap_or_else(environment::machine);
         lock(&COURSE).at(machine)
+    }
+
+    fn wall(&self) -> Duration {
+        TOKIO_ORIGIN.get().map_or_else(|| System.wall(), |(origin, wall)| *wall + origin.elapsed())
     }
 
     fn sleep(&self, duration: Duration) -> Sleep {

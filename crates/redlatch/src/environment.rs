@@ -73,7 +73,7 @@ thread_local! {
 /// `enter`.
 pub(crate) static OF_PROCESS: OnceLock<&dyn Environment> = OnceLock::new();
 
-struct System;
+pub(crate) struct System;
 
 impl Environment for System {}
 
