@@ -281,6 +281,30 @@ mod tests {
     }
 
     #[test]
+    fn one_slow_reply_does_not_shrink_a_window_that_the_link_has_just_carried() {
+        let mut policy = Policy::new(Link::Sockets);
+        policy.on_reply(at(300), sample(0, 500), true);
+        policy.on_reply(at(600), sample(300, 500), true);
+        for (now, in_flight) in (1_000..).step_by(2).zip(32..80) {
+            policy.on_reply(at(now), sample(700, in_flight), true);
+        }
+        assert_eq!(policy.limit(), 512);
+    }
+
+    #[test]
+    fn a_stall_does_not_make_room_for_a_burst_on_a_full_link() {
+        let mut policy = Policy::new(Link::Sockets);
+        for (now, in_flight) in (300..).step_by(3).zip(1..=32) {
+            policy.on_reply(at(now), sample(0, in_flight), true);
+        }
+
+        policy.on_failure(at(1_400), sample(900, 32));
+        policy.on_late_reply(at(1_500), NODE_TIMEOUT);
+        policy.on_reply(at(1_800), sample(1_500, 32), true);
+        assert!(policy.limit() < 64, "{}", policy.limit());
+    }
+
+    #[test]
     fn jitter_does_not_empty_the_window_of_a_distant_link() {
         let (mut policy, mut now) = (Policy::new(Link::Sockets), 0);
         // Fills the window, and returns its size after all replies.

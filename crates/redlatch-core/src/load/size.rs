@@ -48,7 +48,7 @@ struct Measurement {
     /// The part of `latency` that the client's own commands do not cause.
     base: u64,
     /// An upper bound on the time that the link needs for one attempt. By Little's law, each reply
-    /// gives such a bound: its latency divided by the attempts in flight.
+    /// gives such a bound: its latency divided by the attempts in flight. At least 1.
     pace: u64,
 }
 
@@ -106,7 +106,10 @@ impl Size {
             // Grow towards that latency too. Jitter looks like a queue, and a window that could
             // only shrink here would stay small on a healthy link.
             let grown = self.slots + u32::from(is_limited);
-            self.slots = grown.min(link.slots_for(highest)).clamp(min, max);
+            // Go by the link's pace, not by this reply. The first attempts of a burst are slow if
+            // releases are queued ahead of them, although few attempts were in flight.
+            let fitting = u32::try_from(highest / link.pace).unwrap_or(u32::MAX);
+            self.slots = grown.min(fitting).clamp(min, max);
             self.threshold = self.slots;
             self.full_until = link.at.saturating_add(MEMORY);
         } else if is_full {
@@ -160,6 +163,12 @@ impl Size {
     /// delayed replies beyond the timeout while calls are failing anyway. The next stall would then
     /// bury a whole window on the link.
     pub(super) fn after_outage(&mut self, now: Instant, ending: Ending) {
+        // Without replies, nothing could show that a narrow link is still full.
+        let was_full = self.latest.is_some_and(|link| link.at < self.full_until);
+        if was_full && self.capacity() != Capacity::WholeWindow {
+            self.full_until = now.saturating_add(MEMORY);
+        }
+
         let is_careful = now < self.careful_until;
         let is_too_large =
             |link: Measurement| link.is_congested() || (is_careful && link.is_late());
@@ -177,11 +186,11 @@ impl Size {
 
     pub(super) fn capacity(&self) -> Capacity {
         let Some(link) = self.latest else { return Capacity::Unknown };
-        let time_for = |attempts: u32| link.pace.saturating_mul(attempts.into());
+        let timeout = Duration::from_nanos(link.timeout);
 
-        if time_for(self.bounds.probes) > link.timeout / 4 && link.is_congested() {
+        if self.time_for(self.bounds.probes) > timeout / 4 && link.is_congested() {
             Capacity::BelowProbes
-        } else if time_for(self.bounds.max) < link.timeout {
+        } else if self.time_for(self.bounds.max) < timeout {
             Capacity::WholeWindow
         } else {
             Capacity::Unknown
@@ -205,14 +214,14 @@ impl Measurement {
         let count = u64::from(in_flight);
         let latency = now.nanos_since(sample.sent_at).max(1);
         let timeout = nanos(sample.node_timeout);
-        let first =
-            Self { at: now, in_flight, latency, timeout, base: latency, pace: latency / count };
+        let pace = latency.div_ceil(count);
+        let first = Self { at: now, in_flight, latency, timeout, base: latency, pace };
         let Some(previous) = previous else { return first };
 
         // Forget an earlier bound by an eighth in each round trip, because the link may have become
         // slower. A full link also carries more and more releases, so forget half of it there.
         let rounds = if is_full { 2 } else { 8 };
-        let pace = previous.pace.saturating_add(previous.pace / (rounds * count)).min(first.pace);
+        let pace = previous.pace.saturating_add(previous.pace.div_ceil(rounds * count)).min(pace);
 
         // From one reply to the next, the client's queue usually grows by at most an attempt and a
         // release. On a full link, releases come in waves. Any further rise has another cause.
