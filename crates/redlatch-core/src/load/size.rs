@@ -81,7 +81,7 @@ impl Size {
             return self.resize_generously(link, is_limited, is_full);
         }
 
-        self.resize_carefully(link, is_limited);
+        self.resize_carefully(link, is_limited, is_full);
         if is_limited {
             self.be_careful(now);
         }
@@ -131,10 +131,11 @@ impl Size {
     }
 
     /// Moves the size by one slot, towards the size that has the target latency.
-    fn resize_carefully(&mut self, link: Measurement, is_limited: bool) {
-        let fitting = link.slots_for(link.target());
+    fn resize_carefully(&mut self, link: Measurement, is_limited: bool, is_full: bool) {
+        let target = if is_full { link.tight_target() } else { link.target() };
+        let fitting = link.slots_for(target);
 
-        if link.latency > link.target() {
+        if link.latency > target {
             if self.slots > fitting.max(self.bounds.min) {
                 self.slots -= 1;
             }
@@ -163,9 +164,10 @@ impl Size {
     /// delayed replies beyond the timeout while calls are failing anyway. The next stall would then
     /// bury a whole window on the link.
     pub(super) fn after_outage(&mut self, now: Instant, ending: Ending) {
-        // Without replies, nothing could show that a narrow link is still full.
+        // A narrow link is full after an outage, because of the backlog. And during a stall, no
+        // reply could show that it is still full.
         let was_full = self.latest.is_some_and(|link| link.at < self.full_until);
-        if was_full && self.capacity() != Capacity::WholeWindow {
+        if (was_full || ending == Ending::Outage) && self.capacity() != Capacity::WholeWindow {
             self.full_until = now.saturating_add(MEMORY);
         }
 
@@ -254,6 +256,14 @@ impl Measurement {
     fn target(&self) -> u64 {
         let room = self.timeout.saturating_sub(self.base);
         self.base + (self.base / 8).clamp(room / 4, room / 2)
+    }
+
+    /// Returns the latency of a careful window on a full link, where a longer queue gains nothing.
+    ///
+    /// The window follows the majority, so the slowest node lags further behind. With the usual
+    /// target, that node's replies would time out, and its fences would need seals.
+    fn tight_target(&self) -> u64 {
+        self.target().min(self.base + (self.timeout / 8).max(self.base / 2))
     }
 
     /// Returns the latency up to which the link counts as idle: half the target's queueing delay.
