@@ -103,6 +103,12 @@ impl Token {
         self.attempt
     }
 
+    /// Returns `true` if this is the token of a writer's or a reader's first attempt.
+    #[must_use]
+    pub const fn is_first_attempt(&self) -> bool {
+        self.attempt == 1 || self.attempt == Self::SHARED | 1
+    }
+
     /// Returns the token as nodes store it.
     #[must_use]
     pub const fn to_hex(&self) -> [u8; Self::HEX_LEN] {

@@ -179,7 +179,7 @@ impl Requests {
         // also deletes the keys of earlier attempts, so after several attempts a deletion proves
         // nothing.
         let is_first_release =
-            matches!(command.op, Op::Release { token, position: None } if token.attempt() == 1);
+            matches!(command.op, Op::Release { token, position: None } if token.is_first_attempt());
         let can_share =
             first.command.op == command.op && first.merged.is_none() && now < first.due();
         if is_first_release && can_share {
