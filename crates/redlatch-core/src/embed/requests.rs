@@ -234,9 +234,15 @@ impl Requests {
 
     /// Returns `true` if `node` has so many overdue requests that further ones would only pile up.
     pub(super) fn is_behind(&self, now: Instant, node: NodeId) -> bool {
+        let is_usable = |node: &NodeRequests| !node.has_overdue(now, MAX_OVERDUE_IF_NEEDED);
+        // If too few nodes are usable, each attempt fails immediately. It frees its slot for the
+        // next one, so the window would not keep these attempts from flooding the usable nodes.
+        let can_succeed =
+            || self.nodes.iter().filter(|it| is_usable(it)).count() >= self.quorum.majority();
+
         let node = &self.nodes[node.index()];
-        node.has_overdue(now, MAX_OVERDUE)
-            && (self.has_majority(now) || node.has_overdue(now, MAX_OVERDUE_IF_NEEDED))
+        let is_needed = || !self.has_majority(now) && is_usable(node) && can_succeed();
+        node.has_overdue(now, MAX_OVERDUE) && !is_needed()
     }
 
     /// Returns `true` if `node` has no pending request, or even its newest one is overdue. Only a
