@@ -106,9 +106,13 @@ impl Size {
             // Grow towards that latency too. Jitter looks like a queue, and a window that could
             // only shrink here would stay small on a healthy link.
             let grown = self.slots + u32::from(is_limited);
-            // Go by the link's pace, not by this reply. The first attempts of a burst are slow if
-            // releases are queued ahead of them, although few attempts were in flight.
-            let fitting = u32::try_from(highest / link.pace).unwrap_or(u32::MAX);
+            // On a wide link, go by its pace, not by this reply. The first attempts of a burst are
+            // slow if releases are queued ahead of them, although few attempts were in flight. On a
+            // narrow link, the pace is too optimistic until the releases have begun.
+            let fitting = match self.capacity() {
+                Capacity::WholeWindow => u32::try_from(highest / link.pace).unwrap_or(u32::MAX),
+                Capacity::Unknown | Capacity::BelowProbes => link.slots_for(highest),
+            };
             self.slots = grown.min(fitting).clamp(min, max);
             self.threshold = self.slots;
             self.full_until = link.at.saturating_add(MEMORY);
