@@ -13,7 +13,7 @@ use crate::{Command, CommandId, Instant, NodeId, NodeSet, Op, Quorum};
 /// A request that is overdue for this long is forgotten.
 pub(super) const MAX_LATE: Duration = Duration::from_secs(30);
 /// A node with too many overdue requests is *behind*, and gets few new ones. The threshold is
-/// `MAX_OVERDUE` if the other nodes form a majority, and `MAX_OVERDUE_IF_NEEDED` if they do not.
+/// `MAX_OVERDUE_IF_NEEDED` if a majority is possible only with this node, or else `MAX_OVERDUE`.
 const MAX_OVERDUE: usize = 64;
 const MAX_OVERDUE_IF_NEEDED: usize = 1_024;
 
