@@ -120,9 +120,10 @@ impl Window {
         self.slots.borrow_mut().on_abandoned();
     }
 
-    /// Records a reply that has missed its node timeout.
+    /// Records a reply that has missed its node timeout. That can lift the throttle of a stall.
     pub(super) fn on_late_reply(&self, node_timeout: Duration) {
         self.slots.borrow_mut().on_late_reply(self.now(), node_timeout);
+        self.admit();
     }
 
     /// Offers the free slots to queued calls.

@@ -170,9 +170,12 @@ export class Window {
         this.#input(outageVotes ? WindowInput.Failure : reply, nodeTimeout, sentAt, inFlight);
     }
 
-    /** Records a reply that has missed its node timeout. */
+    /** Records a reply that has missed its node timeout. That can lift the throttle of a stall. */
     noteLateReply(nodeTimeout: number): void {
-        if (this.#hasFailed) this.#input(WindowInput.LateReply, nodeTimeout);
+        if (!this.#hasFailed) return;
+
+        this.#input(WindowInput.LateReply, nodeTimeout);
+        this.#admit();
     }
 
     /** Records that a caller has cancelled its acquire, or that its wait has cut it short. */
