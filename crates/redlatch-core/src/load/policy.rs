@@ -243,6 +243,8 @@ impl Link {
 
 #[cfg(test)]
 mod tests {
+    extern crate std;
+
     use super::*;
 
     const NODE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -302,6 +304,41 @@ mod tests {
         policy.on_late_reply(at(1_500), NODE_TIMEOUT);
         policy.on_reply(at(1_800), sample(1_500, 32), true);
         assert!(policy.limit() < 64, "{}", policy.limit());
+    }
+
+    #[test]
+    fn the_start_of_a_burst_on_a_slow_network_leaves_room_for_its_retries() {
+        let mut policy = Policy::new(Link::Sockets);
+        policy.on_reply(at(320), sample(0, 1), false);
+        for (now, in_flight) in (1_420..).step_by(2).zip(1..=40) {
+            policy.on_reply(at(now), sample(1_000, in_flight), false);
+        }
+        assert_eq!(policy.limit(), 64);
+    }
+
+    #[test]
+    fn batches_do_not_hide_the_queue_of_a_backlog() {
+        const BATCH: u32 = 32;
+        /// The link carries a batch and its releases in this time, so a whole window within 320 ms.
+        const BATCH_MS: u64 = 20;
+
+        let mut policy = Policy::new(Link::Sockets);
+        policy.on_reply(at(20), sample(0, BATCH), false);
+        policy.on_failure(at(600), sample(100, BATCH));
+
+        let (mut now, mut batches) = (3_000, std::collections::VecDeque::new());
+        for _ in 0..100 {
+            while batches.is_empty() || (batches.len() as u32 + 1) * BATCH <= policy.limit() {
+                batches.push_back((now, batches.len() as u32 * BATCH));
+            }
+
+            let (sent_at, ahead) = batches.pop_front().expect("a batch is in flight");
+            now += BATCH_MS;
+            for place in 1..=BATCH {
+                policy.on_reply(at(now), sample(sent_at, ahead + place), true);
+            }
+        }
+        assert!(policy.limit() < 256, "{}", policy.limit());
     }
 
     #[test]

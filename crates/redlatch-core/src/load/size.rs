@@ -113,7 +113,10 @@ impl Size {
                 Capacity::WholeWindow => u32::try_from(highest / link.pace).unwrap_or(u32::MAX),
                 Capacity::Unknown | Capacity::BelowProbes => link.slots_for(highest),
             };
-            self.slots = grown.min(fitting).clamp(min, max);
+            // If no call is queued, this may be the start of a burst on a slow network. Leave room
+            // for the retries of its other attempts, or they would take several round trips.
+            let least = if is_limited { min } else { 2 * initial };
+            self.slots = grown.min(fitting.max(least)).clamp(min, max);
             self.threshold = self.slots;
             self.full_until = link.at.saturating_add(MEMORY);
         } else if is_full {
@@ -168,10 +171,11 @@ impl Size {
     /// delayed replies beyond the timeout while calls are failing anyway. The next stall would then
     /// bury a whole window on the link.
     pub(super) fn after_outage(&mut self, now: Instant, ending: Ending) {
-        // A narrow link is full after an outage, because of the backlog. And during a stall, no
-        // reply could show that it is still full.
+        // Any link is full after an outage, because of the backlog. Otherwise the latency's jumps
+        // from batch to batch would raise the base, and the window would grow into the queue. And
+        // during a stall, no reply could show that a link is still full.
         let was_full = self.latest.is_some_and(|link| link.at < self.full_until);
-        if (was_full || ending == Ending::Outage) && self.capacity() != Capacity::WholeWindow {
+        if was_full || ending == Ending::Outage {
             self.full_until = now.saturating_add(MEMORY);
         }
 
