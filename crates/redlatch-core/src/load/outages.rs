@@ -60,8 +60,7 @@ pub(super) enum Capacity {
 pub(super) enum Ending {
     /// It was over before it was confirmed.
     Stall,
-    /// Attempts failed again, although late replies had shown that the nodes were up.
-    Congestion,
+    /// It was confirmed, or attempts failed again after late replies had lifted the throttle.
     Outage,
 }
 
@@ -159,14 +158,11 @@ impl Outages {
     /// Ends the current outage. Returns `None` if there is none.
     pub(super) fn end(&mut self, now: Instant) -> Option<Ending> {
         let outage = self.current?;
-        let ending = match outage.resumed_at {
-            Some(_) if outage.throttle != Throttle::Off => Ending::Congestion,
-            Some(_) | None if self.is_confirmed(now) => Ending::Outage,
-            Some(_) | None => Ending::Stall,
-        };
+        let has_failed_again = outage.resumed_at.is_some() && outage.throttle != Throttle::Off;
+        let is_stall = !has_failed_again && !self.is_confirmed(now);
 
         self.past_nanos = nanos(self.total(now));
         self.current = None;
-        Some(ending)
+        Some(if is_stall { Ending::Stall } else { Ending::Outage })
     }
 }

@@ -171,27 +171,24 @@ impl Size {
     /// delayed replies beyond the timeout while calls are failing anyway. The next stall would then
     /// bury a whole window on the link.
     pub(super) fn after_outage(&mut self, now: Instant, ending: Ending) {
-        // Any link is full after an outage, because of the backlog. Otherwise the latency's jumps
-        // from batch to batch would raise the base, and the window would grow into the queue. And
-        // during a stall, no reply could show that a link is still full.
         let was_full = self.latest.is_some_and(|link| link.at < self.full_until);
-        if was_full || ending == Ending::Outage {
-            self.full_until = now.saturating_add(MEMORY);
-        }
-
         let is_careful = now < self.careful_until;
         let is_too_large =
             |link: Measurement| link.is_congested() || (is_careful && link.is_late());
-        if ending == Ending::Stall && !self.latest.is_some_and(is_too_large) {
-            return;
-        }
+        let must_shrink = ending == Ending::Outage || self.latest.is_some_and(is_too_large);
 
-        let carried = self.latest.map_or(0, |link| link.carried());
-        self.slots = self.slots.min(carried.max(self.bounds.initial));
-        if ending != Ending::Outage {
+        // The backlog fills any link. If it did not count as full, jitter and the latency's jumps
+        // from batch to batch would raise the base, and the window would grow into the queue. And
+        // during a stall, no reply could show that a narrow link is still full.
+        if must_shrink || (was_full && self.capacity() != Capacity::WholeWindow) {
             self.full_until = now.saturating_add(MEMORY);
         }
-        self.be_careful(now);
+
+        if must_shrink {
+            let carried = self.latest.map_or(0, |link| link.carried());
+            self.slots = self.slots.min(carried.max(self.bounds.initial));
+            self.be_careful(now);
+        }
     }
 
     pub(super) fn capacity(&self) -> Capacity {
@@ -229,9 +226,8 @@ impl Measurement {
         let Some(previous) = previous else { return first };
 
         // Forget an earlier bound by an eighth in each round trip, because the link may have become
-        // slower. A full link also carries more and more releases, so forget half of it there.
-        let rounds = if is_full { 2 } else { 8 };
-        let pace = previous.pace.saturating_add(previous.pace.div_ceil(rounds * count)).min(pace);
+        // slower.
+        let pace = previous.pace.saturating_add(previous.pace.div_ceil(8 * count)).min(pace);
 
         // From one reply to the next, the client's queue usually grows by at most an attempt and a
         // release. On a full link, releases come in waves. Any further rise has another cause.
