@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use redlatch::{LeaseParts, Resources};
 use redlatch_core::embed::LeaseText;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
 use crate::output;
@@ -23,13 +23,12 @@ pub(crate) enum Form {
 }
 
 /// A lease as JSON. The line form uses the same field names.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 struct Document {
     version: u32,
     #[serde(flatten)]
     lease: LeaseParts,
     /// `valid_until_ms` as a readable RFC 3339 timestamp. Ignored when a lease is parsed.
-    #[serde(default, skip_deserializing)]
     valid_until: String,
 }
 
@@ -53,20 +52,19 @@ pub(crate) fn names(resources: &Resources) -> Vec<String> {
 
 /// Parses a lease in either form. The error does not echo the input.
 pub(crate) fn read(text: &str) -> Result<(LeaseParts, Form), Failure> {
-    let text = text.trim();
-    let (version, lease, form) = if text.starts_with('{') {
-        let document: Option<Document> = serde_json::from_str(text).ok();
-        let Document { version, lease, .. } = document.ok_or_else(not_a_lease)?;
-        (version, lease, Form::Json)
-    } else {
-        let (version, lease) = parse_line(text).ok_or_else(not_a_lease)?;
-        (version, lease, Form::Line)
-    };
-
+    let LeaseText { version, resources, token, fence, ttl_ms, valid_until_ms } =
+        LeaseText::read(text).ok_or_else(not_a_lease)?;
     if version != VERSION {
         let message = format!("the lease has version {version}; this redlatch reads {VERSION}");
         return Err(Failure::new(Exit::Data, message));
     }
+
+    let valid_until = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(valid_until_ms));
+    let valid_until = valid_until.ok_or_else(not_a_lease)?;
+    let ttl = Duration::from_millis(ttl_ms);
+    let lease = LeaseParts { resources: resources.into(), token, fence, ttl, valid_until };
+
+    let form = if LeaseText::is_json(text) { Form::Json } else { Form::Line };
     Ok((lease, form))
 }
 
@@ -99,16 +97,6 @@ fn format_line(lease: &LeaseParts) -> String {
     format!("{text}\n")
 }
 
-/// Parses the line form. Returns its format version, and the lease.
-fn parse_line(text: &str) -> Option<(u32, LeaseParts)> {
-    let LeaseText { version, resources, token, fence, ttl_ms, valid_until_ms } =
-        LeaseText::from_line(text)?;
-
-    let valid_until = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(valid_until_ms))?;
-    let ttl = Duration::from_millis(ttl_ms);
-    Some((version, LeaseParts { resources: resources.into(), token, fence, ttl, valid_until }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Form, read, write};
@@ -138,7 +126,10 @@ mod tests {
                 for form in [Form::Line, Form::Json] {
                     let lease = lease(names, fence);
                     let text = write(&lease, form).expect("a document");
-                    assert_eq!(read(&text).expect("a lease"), (lease, form), "{text}");
+                    // Some editors and shells save a byte order mark, and CRLF.
+                    for text in [format!("\u{feff}{}", text.replace('\n', "\r\n")), text] {
+                        assert_eq!(read(&text).expect("a lease"), (lease.clone(), form), "{text}");
+                    }
                 }
             }
         }
@@ -151,6 +142,18 @@ mod tests {
         let text = write(&lease, Form::Json).expect("a document");
         assert!(text.contains("9999-12-31T23:59:59.999Z"), "{text}");
         assert_eq!(read(&text).expect("a lease"), (lease, Form::Json));
+    }
+
+    #[test]
+    fn unknown_fields_are_ignored() {
+        let lease = lease(&["report"], Some(7));
+        for (form, known, both) in [
+            (Form::Line, "version=", "resources=a version="),
+            (Form::Json, "\"version\"", "\"resource\": \"a\", \"version\""),
+        ] {
+            let text = write(&lease, form).expect("a document").replace(known, both);
+            assert_eq!(read(&text).expect("a lease"), (lease.clone(), form), "{text}");
+        }
     }
 
     #[test]
@@ -176,6 +179,7 @@ mod tests {
             good.replace("version=1", "version=2"),
             json.replace("\"ttl_ms\": 1500", "\"ttl_ms\": \"sesame\""),
             json.replace("abab", "sesame"),
+            json.replace("\"version\"", "\"sesame\": { \"fence\": 1 }, \"version\""),
         ];
         for case in cases {
             let error = read(&case).expect_err(&case);

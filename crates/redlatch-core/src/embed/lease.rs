@@ -32,8 +32,7 @@ impl LeaseText {
     pub const VERSION: u32 = 1;
 
     /// Parses `redlatch-lease version=1 token=… … resource=…`.
-    #[must_use]
-    pub fn from_line(text: &str) -> Option<Self> {
+    fn from_line(text: &str) -> Option<Self> {
         let mut words = text.split_ascii_whitespace();
         if words.next() != Some(MARK) {
             return None;
@@ -50,14 +49,23 @@ impl LeaseText {
             }
             Some((name.into(), String::from_utf8(bytes).ok()?))
         };
-        Self::from_fields(words.map(field).collect::<Option<_>>()?)
+        Self::from_fields(words.map(field).collect::<Option<_>>()?, "resource")
     }
 
     /// Parses a line or JSON of any version.
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
-        let text = text.trim_start_matches('\u{feff}').trim();
-        Self::from_line(text).or_else(|| Self::from_fields(json_fields(text)?))
+        if Self::is_json(text) {
+            Self::from_fields(json_fields(trim(text))?, "resources")
+        } else {
+            Self::from_line(trim(text))
+        }
+    }
+
+    /// Returns `true` if a lease has the form of JSON, and not of a line.
+    #[must_use]
+    pub fn is_json(text: &str) -> bool {
+        trim(text).starts_with('{')
     }
 
     /// Like [`Self::read`], but also checks the version. The errors do not quote `text`, because it
@@ -124,7 +132,8 @@ impl LeaseText {
         (valid_until > now).then_some(Lease { token: self.token, fence, valid_until })
     }
 
-    fn from_fields(fields: Vec<(String, String)>) -> Option<Self> {
+    /// Ignores unknown fields, which a later version or the application may have added.
+    fn from_fields(fields: Vec<(String, String)>, of_resources: &str) -> Option<Self> {
         let mut version = None;
         let mut token = None;
         let mut fence = None;
@@ -139,10 +148,8 @@ impl LeaseText {
                 "fence" => fence = Some(value.parse().ok()?),
                 "ttl_ms" => ttl = value.parse().ok(),
                 "valid_until_ms" => until = value.parse().ok(),
-                "resource" | "resources" => resources.push(value),
-                // Repeats `valid_until_ms` in a readable form.
-                "valid_until" => {}
-                _ => return None,
+                name if name == of_resources => resources.push(value),
+                _ => {}
             }
         }
 
@@ -179,6 +186,11 @@ impl fmt::Display for LeaseText {
     }
 }
 
+/// Removes a byte order mark, and surrounding whitespace.
+fn trim(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}').trim()
+}
+
 /// Returns the strings and whole numbers of a JSON object, each with the name of its field.
 fn json_fields(text: &str) -> Option<Vec<(String, String)>> {
     let mut name = String::new();
@@ -195,6 +207,8 @@ fn json_fields(text: &str) -> Option<Vec<(String, String)>> {
                 name = fields.pop().map(|(_, value)| value)?;
                 &rest[1..]
             }
+            // The fields of a nested object would pass for the lease's own.
+            (Some(b'{'), _) => return None,
             (_, "null") => after,
             (Some(first), _) => {
                 let (value, after) =
