@@ -19,6 +19,7 @@ export const READONLY = "READONLY You can't write against a read only replica.";
 const values = {
     lock: `${"a".repeat(32)}00000001`,
     rival: `${"b".repeat(32)}00000001`,
+    reserved: `${"b".repeat(32)}00000000`,
     done: `${"a".repeat(32)}fffffffe`,
     "done by a rival": `${"b".repeat(32)}fffffffe`,
     revoked: `${"a".repeat(32)}ffffffff`,
@@ -34,6 +35,7 @@ const commands = {
     extend: /@1\r\n\$40\r\n\w+\r\n\$7\r\n3605000/,
     mark: /@1\r\n\$40\r\n\w+\r\n\$7\r\n(35|3600000)/,
     replace: /[0-9a-f]{32}ffffffff/,
+    "replace the holder": /ffffffff(\W+32)?\W+a{32}/,
 };
 
 /** Replaces the scripts of commands by one that returns the error. */

@@ -457,6 +457,12 @@ export const table = {
             outcome: "revoked",
             leaves: all("revoked"),
         },
+        "also where it has replaced a reservation": {
+            given: [key("lock", MAJORITY), key("reserved", [2]), (scene) => scene.beforeCommand("replace the holder", 2, () => scene.set("lock", [2]))],
+            call: revoke,
+            outcome: "revoked",
+            leaves: all("revoked"),
+        },
         "readers are revoked": { given: [key("readers")], call: revoke, outcome: "revoked", leaves: all("revoked") },
         "a record on one node stops it on all": {
             given: [key("lock", MAJORITY), key("hash", [2])],

@@ -118,8 +118,8 @@ pub struct Replacement {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Old {
-    /// This token, or a mark with the same nonce.
-    Token(Token),
+    /// Any token with this nonce.
+    Nonce([u8; 16]),
     AnyToken,
     AnyText,
 }
@@ -132,24 +132,18 @@ impl Replacement {
         Self { token: Token::revoking(nonce), old }
     }
 
-    /// Narrows this replacement to the writer in `sighting`. Returns `None` if it shows no writer.
-    ///
-    /// This closes a race with repairs (R22). A revocation changes nothing on a node without a key.
-    /// The writer can then repair that node, and the node can pass probation before the other nodes
-    /// are revoked. So a revocation keeps sending the narrowed replacement to the nodes that had no
-    /// key, until none accepts it. Other tokens on those nodes are left alone, because they belong
-    /// to a later attempt.
-    #[doc(hidden)]
+    /// Narrows this replacement to the writer in `sighting`, for the later passes of a
+    /// [revocation](crate::recipes::revoke). Returns `None` if it shows no writer.
     #[must_use]
     pub fn of_writer(self, sighting: &Sighting) -> Option<Self> {
         let writer = sighting.token.filter(|_| sighting.content() == Content::Lock)?;
-        Some(Self { token: self.token, old: Old::Token(writer) })
+        Some(Self { token: self.token, old: Old::Nonce(writer.nonce()) })
     }
 
     /// Calls `read` with the command that atomically compares and replaces `key`.
     pub fn encode<T>(&self, key: &[u8], read: impl FnOnce(&[&[u8]]) -> T) -> T {
         let pattern: &[u8] = match self.old {
-            Old::Token(token) => &token.to_hex()[..2 * token.nonce().len()],
+            Old::Nonce(nonce) => &Token::new(nonce, 1).to_hex()[..2 * nonce.len()],
             Old::AnyToken => ANY_TOKEN.as_bytes(),
             Old::AnyText => ANY_TEXT.as_bytes(),
         };
@@ -168,7 +162,7 @@ impl Replacement {
     pub fn applies_to(&self, sighting: &Sighting) -> bool {
         sighting.key.remaining.is_some()
             && match self.old {
-                Old::Token(token) => sighting.token.is_some_and(|it| it.nonce() == token.nonce()),
+                Old::Nonce(nonce) => sighting.token.is_some_and(|it| it.nonce() == nonce),
                 Old::AnyToken => sighting.token.is_some(),
                 Old::AnyText => true,
             }

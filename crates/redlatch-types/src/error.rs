@@ -565,17 +565,3 @@ impl From<ProposalError> for Error {
         Self::System(error.to_string())
     }
 }
-
-impl Votes {
-    /// Evaluates the replies to a revocation. Returns `true` if any node has revoked the lock, and
-    /// fails with [`Error::NoQuorum`] if at least half of the nodes failed.
-    #[doc(hidden)]
-    pub fn revoked(self, resources: &Resources) -> Result<bool, Error> {
-        let is_failure = |vote: &&Vote| matches!(vote, Vote::Failed(_));
-        let failed = self.iter().map(|(_, vote)| vote).filter(is_failure).count();
-        if 2 * failed >= self.iter().count() {
-            return Err(Error::NoQuorum { resources: resources.clone(), votes: self });
-        }
-        Ok(self.iter().any(|(_, vote)| *vote == Vote::Accepted))
-    }
-}

@@ -15,6 +15,7 @@ mod options;
 mod recipes;
 mod redact;
 mod resources;
+mod revoke;
 mod semaphore;
 mod votes;
 
@@ -26,5 +27,6 @@ pub use options::Options;
 pub use recipes::Outcome;
 pub use redact::redact;
 pub use resources::Resources;
+pub use revoke::Revoker;
 pub use semaphore::{Permits, find_permit};
 pub use votes::{Vote, Votes};

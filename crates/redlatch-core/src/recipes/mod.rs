@@ -1,10 +1,11 @@
-//! The decisions of `once`, `lead` and semaphores, for all clients.
+//! The decisions of `once`, `lead`, `revoke` and semaphores, for all clients.
 //!
 //! The loops that carry them out are in the drivers, because each language cancels in its own way.
 
 pub mod lead;
 pub mod mark;
 pub mod once;
+pub mod revoke;
 pub mod semaphore;
 
 use crate::settings::Refusal;

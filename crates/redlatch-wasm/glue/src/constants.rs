@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use redlatch_core::recipes::{self, lead, mark, once, semaphore};
+use redlatch_core::recipes::{self, lead, mark, once, revoke, semaphore};
 use redlatch_core::wire::{self, Script, ScriptCall, batch};
 use redlatch_core::{
     Drift, MAX_NODES, Retry, Ttl, connecting, inspection, lists, load, names, settings,
@@ -77,6 +77,7 @@ pub(crate) fn source() -> String {
         inspection::Content: Free Reserved Lock Done Readers Revoked Foreign Record;
         recipes::Failure: Contended Outage Suspended Denied Invalid;
         mark::MarkEnd: Stored Lost Unconfirmed;
+        revoke::RevocationEnd: Revoked Free NoQuorum;
     };
     let mut lines = vec!["// Made by redlatch-glue. Do not edit.".to_owned()];
     let mut constants: Vec<_> = listed.into_iter().chain(renamed).collect();

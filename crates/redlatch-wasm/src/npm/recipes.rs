@@ -10,6 +10,7 @@ use redlatch_core::recipes::Failure;
 use redlatch_core::recipes::lead::Candidacy;
 use redlatch_core::recipes::mark::Marking;
 use redlatch_core::recipes::once::{self, Contest, Step};
+use redlatch_core::recipes::revoke::Revocation;
 use redlatch_core::recipes::semaphore::{self, Search};
 use redlatch_core::wire::KeyState;
 use redlatch_core::{NodeId, Token};
@@ -18,7 +19,7 @@ use wasm_bindgen::prelude::*;
 use super::host::{Client, Core};
 use super::imports::{Output, Steps};
 use super::names::{Progress, StepKind};
-use super::values::{bit, duration, link_of, millis, or_negative, texts, write};
+use super::values::{bit, bits, duration, link_of, millis, or_negative, texts, write};
 use crate::requests;
 
 #[wasm_bindgen]
@@ -31,6 +32,34 @@ impl Core {
     /// As [`Content::may_revoke`](redlatch_core::inspection::Content::may_revoke).
     pub fn may_revoke(&self, value: &[u8], left: f64, is_foreign: bool) -> bool {
         sighting(value, left).content().may_revoke(is_foreign)
+    }
+
+    /// Outputs [`Revocation::next_pass`]. The step's kind is a `RevocationEnd` if the revocation
+    /// has ended. Otherwise it is -1, followed by the pass's stage, its nodes, and its writer or
+    /// -1.
+    #[expect(clippy::too_many_arguments, reason = "they are the fields of the state")]
+    pub fn revocation_step(
+        &self,
+        steps: &Steps,
+        occupied: u32,
+        writers: u32,
+        failed: u32,
+        replaced: u32,
+        stage: u32,
+        has_replaced: bool,
+    ) {
+        let [occupied, failed, replaced] = [occupied, failed, replaced].map(|it| self.0.nodes(it));
+        let quorum = self.0.quorum;
+        let mut revocation =
+            Revocation { quorum, occupied, writers, failed, replaced, stage, has_replaced };
+
+        match revocation.next_pass() {
+            Ok(pass) => {
+                let writer = pass.writer.map_or(-1.0, |index| index as f64);
+                steps.step(-1, revocation.stage.into(), bits(pass.nodes).into(), writer, 0.0);
+            }
+            Err(end) => steps.step(end as i32, 0.0, 0.0, 0.0, 0.0),
+        }
     }
 
     /// Returns how long a candidate pauses after `failure`, or -1 if `lead` must fail. `denials` is

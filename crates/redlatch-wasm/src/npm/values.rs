@@ -4,9 +4,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use redlatch_core::NodeId;
 use redlatch_core::load::Link;
 use redlatch_core::wire::Value;
+use redlatch_core::{NodeId, NodeSet};
 
 use super::constants::END_OF_TEXT;
 use super::imports::Output;
@@ -43,6 +43,10 @@ pub(super) const fn link_of(number: u32) -> Link {
 
 pub(super) const fn bit(node: NodeId) -> u32 {
     1 << node.index()
+}
+
+pub(super) fn bits(nodes: NodeSet) -> u32 {
+    nodes.iter().map(bit).sum()
 }
 
 /// One more than the length of the longest array reply to our commands.

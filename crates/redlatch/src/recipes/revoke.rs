@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch_core::inspection::{Content, Replacement, Sighting};
-use redlatch_types::{Error, Found, Resources, Vote, Votes};
+use redlatch_core::inspection::{Replacement, Sighting};
+use redlatch_types::{Error, Resources, Revoker, Vote};
 
 use crate::client::Redlatch;
 use crate::engine::LockContext;
@@ -16,8 +16,6 @@ use crate::{clock, inspect};
 /// The ttl of the lease that `revoke_now` builds in order to release the lock. It only has to
 /// outlast that release.
 const RELEASE_TTL: Duration = Duration::from_mins(1);
-/// The vote of a node that has no key to revoke.
-const FREE: Vote = Vote::Rejected { remaining: None };
 
 impl Redlatch {
     /// Takes the lock on `resources` away from its holder. Returns `false` if the lock is free.
@@ -93,32 +91,27 @@ impl Redlatch {
         resources.prefixed(&self.inner.key_prefix).keys()?;
         let revocation = Replacement::revoke(self.nonce()?, is_foreign);
 
-        let nodes = self.inner.nodes.clone();
+        let (nodes, quorum) = (self.inner.nodes.clone(), self.inner.quorum);
         let keys = self.keys(&resources);
         let revoke = async move {
-            let looks = join_all(nodes.iter().map(|node| look_at(&keys, node))).await;
-            let sightings = || looks.iter().flatten().flatten();
-            Found::check(sightings().map(Sighting::content), is_foreign)?;
+            let reads = join_all(nodes.iter().map(|node| read(&keys, node))).await;
+            let mut revoker = Revoker::new(quorum, revocation, is_foreign, reads)?;
+            loop {
+                let (ids, replacement) = match revoker.next_pass() {
+                    Ok(pass) => pass,
+                    Err(end) => return Ok((revoker, end)),
+                };
 
-            let votes = nodes.iter().zip(&looks).map(async |(node, look)| match look {
-                Ok(seen) if seen.iter().all(|it| it.content() == Content::Free) => FREE,
-                Ok(_) => replace(node, &keys, revocation).await,
-                Err(error) => Vote::Failed(error.to_string()),
-            });
-            let mut votes = join_all(votes).await;
-
-            let mut writers: Vec<_> =
-                sightings().filter_map(|it| revocation.of_writer(it)).collect();
-            writers.dedup();
-            for writer in writers {
-                revoke_repairs(&nodes, &keys, writer, &mut votes).await;
+                let replies = ids.iter().map(|id| replace(&nodes[id.index()], &keys, replacement));
+                for (id, reply) in ids.iter().zip(join_all(replies).await) {
+                    revoker.handle_reply(id, reply);
+                }
             }
-
-            let names = nodes.iter().map(|node| node.name().clone());
-            Ok(Votes::new(names.zip(votes).collect()))
         };
+
+        let names = self.inner.nodes.iter().map(|node| node.name().clone());
         let is_revoked = match self.spawn(revoke).await? {
-            Ok(votes) => votes.revoked(&resources)?,
+            Ok((revoker, end)) => revoker.conclude(end, &resources, names)?,
             Err(found) => return Err(Error::NotALock { resources, found }),
         };
 
@@ -141,49 +134,30 @@ impl Redlatch {
 }
 
 /// Reads these keys on a node.
-async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Vec<Sighting>, NodeError> {
+async fn read(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Vec<Sighting>, Vote> {
     let mut sightings = Vec::new();
     for key in keys {
-        sightings.push(inspect::inspect_node(key, node).await?);
+        sightings.push(inspect::inspect_node(key, node).await.map_err(|it| failure(&it))?);
     }
     Ok(sightings)
 }
 
-/// Revokes the holder's token on the nodes that had no key when they were first read.
-///
-/// A holder repairs its lock by rewriting missing keys, and may have done so since that read. See
-/// [`Replacement::of_writer`].
-async fn revoke_repairs(
-    nodes: &[Arc<Node>],
+/// Applies `replacement` to these keys on one node. Returns `false` if it matches no key.
+async fn replace(
+    node: &Arc<Node>,
     keys: &[Arc<LockContext>],
-    writer: Replacement,
-    votes: &mut [Vote],
-) {
-    loop {
-        let free = nodes.iter().zip(&mut *votes).filter(|(_, vote)| **vote == FREE);
-        let replaced = free.map(async |(node, vote)| {
-            *vote = replace(node, keys, writer).await;
-            *vote == Vote::Accepted
-        });
-        if !join_all(replaced).await.contains(&true) {
-            return;
-        }
-    }
-}
-
-/// Applies `replacement` to these keys on one node. Returns `Accepted` if a key was replaced, or
-/// `FREE` if no key matched.
-async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], replacement: Replacement) -> Vote {
-    let mut vote = FREE;
+    replacement: Replacement,
+) -> Result<bool, Vote> {
+    let mut is_replaced = false;
     for key in keys {
         let replace = |connection| replace_key(node, connection, key, replacement);
-        match inspect::query(node, replace).await {
-            Ok(true) => vote = Vote::Accepted,
-            Ok(false) => {}
-            Err(error) => return Vote::Failed(error.to_string()),
-        }
+        is_replaced |= inspect::query(node, replace).await.map_err(|it| failure(&it))?;
     }
-    vote
+    Ok(is_replaced)
+}
+
+fn failure(error: &NodeError) -> Vote {
+    Vote::Failed(error.to_string())
 }
 
 async fn replace_key(

@@ -6,7 +6,7 @@ use super::registry::Place::Model;
 use super::registry::{Entry, bug};
 use crate::check::Invariant;
 use crate::model::RepairBug;
-use crate::model::RepairModel::{Alone, Guarded, Revoked, Unguarded};
+use crate::model::RepairModel::{Alone, Guarded, Revoked, RevokedBesideStandby, Unguarded};
 
 pub(super) const BUGS: &[Entry] = &[
     // The reply to a repair does not promise that the key lives for another ttl: a second repair
@@ -26,4 +26,7 @@ pub(super) const BUGS: &[Entry] = &[
     bug("P5", "a repair takes another client's key")
         .in_repair(Guarded, RepairBug::TakesAnyKey)
         .found_by(Invariant::Witness, Model(|| Guarded.bounds())),
+    bug("P6", "a revoker replaces a standby's reservation, and misses the repair that follows")
+        .in_repair(RevokedBesideStandby, RepairBug::RevokerTrustsReplaced)
+        .found_by(Invariant::Api, Model(|| RevokedBesideStandby.bounds())),
 ];

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use redlatch_core::{Op, Proposal, QueuePosition, Reply, Token, Ttl, Waiting};
-use redlatch_node::{Cell, Nonce, Notified, WallMillis, is_reservation, no_listener, reservation};
+use redlatch_node::{
+    Cell, Key, Nonce, Notified, WallMillis, is_reservation, no_listener, reservation,
+};
 
 use super::bounds::{FOR_GOOD, Keep, MARGIN_MS, MAX_CLIENTS, TICK_MS};
 use super::dissect::{Dissector, NODE_EPOCH, TimeFrame};
@@ -205,6 +207,11 @@ impl<Node: ModelNode> NodeState<Node> {
 }
 
 impl<const WAITERS: usize> NodeState<Cell<WAITERS>> {
+    /// Reserves the key. The reservation may expire at any time, even under another token.
+    pub(crate) const fn reserve(&mut self, token: Token) {
+        self.cell.key = Some(Key { token, expires_at: self.clock });
+    }
+
     /// Replaces the token in the key, if there is a key, and keeps the key's expiry.
     pub(crate) const fn replace_token(&mut self, token: Token) {
         if let Some(key) = &mut self.cell.key {

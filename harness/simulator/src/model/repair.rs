@@ -11,6 +11,7 @@
 //! - A repair and its reply can be delayed for any time. An extension gets its reply within its
 //!   tick or is lost, except for a bounded number of *late* extensions.
 //! - A rival takes a majority in one step, and releases it in one step.
+//! - A revoker runs the shipped [`Revocation`].
 //! - Time ends after `Bounds::extensions` ticks, each of which has at most one renewal.
 //!
 //! A revocation breaks mutual exclusion on purpose, and so does a crash without a quarantine. In
@@ -22,10 +23,11 @@ use std::fmt;
 use std::hash::Hash;
 use std::time::Duration;
 
+use redlatch_core::recipes::revoke::{Pass, Revocation};
 use redlatch_core::{
     CommandId, Config, Event, Instant, Lock, NodeId, NodeSet, Op, Renewal, Reply, Token,
 };
-use redlatch_node::Cell;
+use redlatch_node::{Cell, is_reservation, reservation};
 use rustc_hash::FxHashSet;
 
 use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, TICK_MS, TICK_NANOS};
@@ -43,6 +45,7 @@ const LAST_NODE: usize = NODES - 1;
 const HOLDER: u8 = 0;
 /// The rival or the revoker.
 const OPPONENT: u8 = 1;
+const STANDBY: u8 = 2;
 const CLIENT_NAMES: [u8; MAX_CLIENTS] = [0, 1, 2];
 
 /// A model of renewal and repair.
@@ -57,6 +60,8 @@ pub enum RepairModel {
     Unguarded,
     /// An operator revokes the lock, and cannot reach one of the nodes.
     Revoked,
+    /// As `Revoked`, and a standby may reserve one free node first.
+    RevokedBesideStandby,
 }
 
 /// A planted bug.
@@ -69,13 +74,16 @@ pub(crate) enum RepairBug {
     NoProbation,
     /// The revoker visits each node only once.
     RevokerLooksOnce,
+    /// The revoker does not return to a node on which it has replaced a key.
+    RevokerTrustsReplaced,
     /// A repair replaces another client's key.
     TakesAnyKey,
 }
 
 impl RepairModel {
     /// All models. Together they take seconds.
-    pub const ALL: [Self; 4] = [Self::Alone, Self::Guarded, Self::Unguarded, Self::Revoked];
+    pub const ALL: [Self; 5] =
+        [Self::Alone, Self::Guarded, Self::Unguarded, Self::Revoked, Self::RevokedBesideStandby];
 
     /// Returns the default bounds. A search reads only `extensions`, `validity_ticks`, `crashes`,
     /// `keep`, `quarantine_ticks` and `invariants`.
@@ -92,7 +100,7 @@ impl RepairModel {
             Self::Alone => Bounds { clients: 1, validity_ticks: 3, extensions: 5, ..exclusion },
             Self::Guarded => Bounds { crashes: 1, ..exclusion },
             Self::Unguarded => Bounds { crashes: 1, quarantine_ticks: 0, ..final_loss },
-            Self::Revoked => final_loss,
+            Self::Revoked | Self::RevokedBesideStandby => final_loss,
         }
     }
 
@@ -124,6 +132,8 @@ struct State {
     messages: Vec<Message>,
     opponent: Opponent,
     tenure: Tenure,
+    /// Whether a standby may still reserve a node.
+    has_standby: bool,
     crashes_left: u8,
     late_left: u8,
     /// The nodes to which a planted bug has sent a repair without the lock's knowledge, so that the
@@ -150,11 +160,10 @@ enum Opponent {
         until: u8,
     },
     /// The *revoker*, an operator who revokes the lock, is visiting the nodes that it can reach.
-    /// `seen` are the nodes visited in this pass.
+    /// `pass` has the nodes that it has yet to visit in this pass.
     Revoking {
-        reached: NodeSet,
-        seen: NodeSet,
-        has_found_token: bool,
+        revocation: Revocation,
+        pass: Pass,
     },
     Done,
 }
@@ -189,6 +198,7 @@ enum Step {
         without: NodeId,
     },
     RevokerVisits(NodeId),
+    StandbyReserves(NodeId),
 }
 
 /// The coverage of a search.
@@ -260,7 +270,7 @@ impl Search<'_> {
     }
 
     fn missing(&self) -> Vec<&'static str> {
-        let must_notice = matches!(self.model, RepairModel::Unguarded | RepairModel::Revoked);
+        let must_notice = !matches!(self.model, RepairModel::Alone | RepairModel::Guarded);
         [
             ("repaired", self.reached.has_repaired),
             ("counted-again", self.reached.has_counted_again),
@@ -279,6 +289,7 @@ impl Search<'_> {
             messages: Vec::new(),
             opponent: Opponent::Waiting,
             tenure: Tenure::Unbroken,
+            has_standby: self.model == RepairModel::RevokedBesideStandby,
             crashes_left: self.bounds.crashes,
             late_left: u8::from(self.model == RepairModel::Alone),
             repaired_secretly: NodeSet::EMPTY,
@@ -335,12 +346,16 @@ impl Search<'_> {
                 let choices = all_nodes().iter().filter(|it| all_but(*it).iter().all(is_free));
                 steps.extend(choices.map(|without| Step::RivalAcquires { without }));
             }
-            (Opponent::Waiting, RepairModel::Revoked) => {
+            (Opponent::Waiting, RepairModel::Revoked | RepairModel::RevokedBesideStandby) => {
                 steps.extend(all_nodes().iter().map(|without| Step::RevokerBegins { without }));
+
+                let is_free = |node: &NodeId| state.nodes[node.index()].owner().is_none();
+                let free = all_nodes().iter().filter(|node| state.has_standby && is_free(node));
+                steps.extend(free.map(Step::StandbyReserves));
             }
             (Opponent::Holding { .. }, _) => steps.push(Step::RivalReleases),
-            (Opponent::Revoking { reached, seen, .. }, _) => {
-                steps.extend(reached.minus(seen).iter().map(Step::RevokerVisits));
+            (Opponent::Revoking { pass, .. }, _) => {
+                steps.extend(pass.nodes.iter().map(Step::RevokerVisits));
             }
         }
         steps
@@ -387,8 +402,12 @@ impl Search<'_> {
                 }
                 state.opponent = Opponent::Done;
             }
-            Step::RevokerBegins { without } => state.opponent = new_pass(all_but(without)),
+            Step::RevokerBegins { without } => self.begin_revocation(state, without),
             Step::RevokerVisits(node) => self.revoke_on(state, node),
+            Step::StandbyReserves(node) => {
+                state.nodes[node.index()].reserve(reservation(&nonce(STANDBY, 1)));
+                state.has_standby = false;
+            }
         }
         self.check_exclusion(state)
     }
@@ -479,27 +498,51 @@ impl Search<'_> {
         std::iter::from_fn(|| twin.poll_command()).map(|it| it.id).find(|id| id.node() == node)
     }
 
-    /// Lets the revoker replace the holder's token on `node`. The revoker repeats its pass over the
-    /// nodes until a whole pass finds no such token.
-    fn revoke_on(&self, state: &mut State, node: NodeId) {
-        let Opponent::Revoking { reached, mut seen, mut has_found_token } = state.opponent else {
-            return;
-        };
+    /// Lets the revoker read all nodes but one, in one step.
+    fn begin_revocation(&self, state: &mut State, without: NodeId) {
+        let owner = |node: NodeId| state.nodes[node.index()].owner();
+        let has_writer = all_but(without).iter().filter_map(owner).any(|it| !is_reservation(&it));
+        let looks_again = has_writer && self.bug != Some(RepairBug::RevokerLooksOnce);
 
-        seen.insert(node);
-        let node = &mut state.nodes[node.index()];
-        if node.owner().is_some_and(|owner| owner != opponent_token()) {
-            node.replace_token(opponent_token());
-            has_found_token = true;
+        let mut revocation = Revocation::new(self.config.quorum(), looks_again.into());
+        for node in all_nodes() {
+            revocation.handle_read(node, (node != without).then(|| owner(node).is_some()));
+        }
+        self.begin_pass(state, revocation);
+    }
+
+    fn begin_pass(&self, state: &mut State, mut revocation: Revocation) {
+        while let Ok(mut pass) = revocation.next_pass() {
+            if self.bug == Some(RepairBug::RevokerTrustsReplaced) {
+                pass.nodes = pass.nodes.minus(revocation.replaced);
+            }
+            if !pass.nodes.is_empty() {
+                state.opponent = Opponent::Revoking { revocation, pass };
+                return;
+            }
         }
 
-        if seen != reached {
-            state.opponent = Opponent::Revoking { reached, seen, has_found_token };
-        } else if has_found_token && self.bug != Some(RepairBug::RevokerLooksOnce) {
-            state.opponent = new_pass(reached);
+        state.opponent = Opponent::Done;
+        state.tenure = Tenure::Broken;
+    }
+
+    /// Runs the replacement of the current pass on `node`.
+    fn revoke_on(&self, state: &mut State, node: NodeId) {
+        let Opponent::Revoking { mut revocation, mut pass } = state.opponent else { return };
+
+        let data = &mut state.nodes[node.index()];
+        let matches = |owner: Token| pass.writer.is_none() || owner.nonce() == nonce(HOLDER, 1);
+        let is_replaced = data.owner().is_some_and(matches);
+        if is_replaced {
+            data.replace_token(opponent_token());
+        }
+        revocation.handle_reply(node, Some(is_replaced));
+
+        pass.nodes.remove(node);
+        if pass.nodes.is_empty() {
+            self.begin_pass(state, revocation);
         } else {
-            state.opponent = Opponent::Done;
-            state.tenure = Tenure::Broken;
+            state.opponent = Opponent::Revoking { revocation, pass };
         }
     }
 
@@ -537,7 +580,9 @@ impl Search<'_> {
         history.note(steps.len() as u64 * STEP, Process::Harness, What::Violated { invariant });
 
         let end = match (invariant, self.model) {
-            (Invariant::Api, RepairModel::Revoked) => "c0 renews its lock after it was revoked",
+            (Invariant::Api, RepairModel::Revoked | RepairModel::RevokedBesideStandby) => {
+                "c0 renews its lock after it was revoked"
+            }
             (Invariant::Api, _) => "c0 renews its lock after c1 was granted it",
             (Invariant::Mutex, _) => "c0 and c1 believe at once that they hold the lock",
             _ => "a client believes that it holds the lock, but only a minority backs it",
@@ -575,6 +620,7 @@ impl Search<'_> {
             Step::RevokerVisits(node) => {
                 format!("c1 replaces the token on n{}, if it is there", node.index())
             }
+            Step::StandbyReserves(node) => format!("n{} reserves its key for c2", node.index()),
         }
     }
 }
@@ -610,7 +656,7 @@ impl State {
         let frame = TimeFrame { epoch: CLIENT_EPOCH, now, max_age: u64::MAX };
         let mut form = Dissector::new(frame, CLIENT_NAMES);
         (&self.lock, self.opponent, self.tenure, self.repaired_secretly).hash(&mut form);
-        (self.ticks, self.crashes_left, self.late_left).hash(&mut form);
+        (self.ticks, self.has_standby, self.crashes_left, self.late_left).hash(&mut form);
 
         let mut nodes: [u64; NODES] = std::array::from_fn(|node| {
             mix(digest(&form.nodes[node]), digest(&self.nodes[node].canonical_form(CLIENT_NAMES)))
@@ -637,10 +683,6 @@ impl fmt::Display for Message {
 
 const fn opponent_token() -> Token {
     Token::new(nonce(OPPONENT, 1), 1)
-}
-
-const fn new_pass(reached: NodeSet) -> Opponent {
-    Opponent::Revoking { reached, seen: NodeSet::EMPTY, has_found_token: false }
 }
 
 const fn all_nodes() -> NodeSet {

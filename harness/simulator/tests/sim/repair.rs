@@ -23,36 +23,31 @@ fn the_models_of_repair_hold() {
     }
 }
 
-/// Shows two known limitations of the protocol. Each needs one more crash than the model's default
-/// bounds allow.
 #[test]
-fn a_stale_repair_can_hide_a_rival_and_a_slow_revoker_can_miss_the_token() {
-    for (model, crashes, accepted_repairs) in [
-        // 1. A repair is delayed in the network.
-        // 2. A later repair reaches the node, and the node passes its probation.
-        // 3. The node loses the key again.
-        // 4. The delayed repair arrives and sets the key. Like a late acquire, it hides that the
-        //    node had lost the key in between.
-        (RepairModel::Unguarded, 2, 2),
-        // 1. The revoker begins a pass over the nodes, and visits one that lacks the token.
-        // 2. That node is repaired, and passes its probation.
-        // 3. The next node loses its key before the revoker visits it.
-        //
-        // So the pass finds the token on no node. Without a crash, this requires a pass that
-        // outlasts the key.
-        (RepairModel::Revoked, 1, 1),
-    ] {
-        let outcome = model.explore(&Bounds { crashes, ..model.bounds() }, &Budget::default());
-        let story = outcome.expect("a model").violation.expect("a violation");
-        println!("{story}");
+fn a_revocation_takes_effect_also_beside_a_crash() {
+    let model = RepairModel::Revoked;
+    let outcome = model.explore(&Bounds { crashes: 1, ..model.bounds() }, &Budget::default());
+    let outcome = outcome.expect("a model");
+    assert!(outcome.complete && outcome.missing.is_empty(), "{outcome}");
+}
 
-        let repairs = story.steps.iter().filter(|step| step.contains("accepts the repair"));
-        assert_eq!(
-            (story.invariant, repairs.count()),
-            (Invariant::Api, accepted_repairs),
-            "{story}"
-        );
-    }
+/// Shows a known limitation of the protocol, which needs one more crash than the model's default
+/// bounds allow:
+///
+/// 1. A repair is delayed in the network.
+/// 2. A later repair reaches the node, and the node passes its probation.
+/// 3. The node loses the key again.
+/// 4. The delayed repair arrives and sets the key. Like a late acquire, it hides that the node had
+///    lost the key in between.
+#[test]
+fn a_stale_repair_can_hide_a_rival() {
+    let model = RepairModel::Unguarded;
+    let outcome = model.explore(&Bounds { crashes: 2, ..model.bounds() }, &Budget::default());
+    let story = outcome.expect("a model").violation.expect("a violation");
+    println!("{story}");
+
+    let repairs = story.steps.iter().filter(|step| step.contains("accepts the repair"));
+    assert_eq!((story.invariant, repairs.count()), (Invariant::Api, 2), "{story}");
 }
 
 /// With this seed, a node accepts an extension while it is on probation after a repair. That

@@ -10,6 +10,7 @@ import {
     RECORD_TEXT,
     REPLACE,
     REVOKED_MARK,
+    RevocationEnd,
 } from "../base/constants.js";
 import { NoQuorumError, RedlatchError, quoted } from "../base/error.js";
 import { nodeError, timeoutError } from "../base/node-error.js";
@@ -26,7 +27,7 @@ import {
     inspectNodes,
     keyOf,
 } from "../quorum/inspect.js";
-import { keyIn } from "./shared.js";
+import { keyIn, nextStep } from "./shared.js";
 
 /**
  * With `now`, `revoke` adopts the revoked lock in order to release it. This is the lease time for
@@ -34,8 +35,10 @@ import { keyIn } from "./shared.js";
  */
 const RELEASE_MS = 10_000;
 
-/** Whether a node has replaced a key, or its name and its error if it has failed. */
-type Vote = boolean | string;
+const NONCE_BYTES = 16;
+
+/** For each name, each node's reply to a read of its key. */
+type Reads = readonly (readonly (Sighting | undefined)[])[];
 
 /**
  * Takes a lock away from its holder. Resolves to `false` if the lock is free. The holder can no
@@ -57,44 +60,17 @@ export async function revoke(
     // Rejects names that cannot be locked together.
     inspectCommand(context, names);
 
-    // For each name, the reply of each node, and the key that it shows.
-    const replies = await Promise.all(names.map((it) => inspectNodes(context, [it], ASK_TIMEOUT)));
-    const keys = replies.map((ofName) => ofName.map(keyIn));
-    refuseOtherContent(context, label, keys.flat(), foreign);
+    const reads = await Promise.all(names.map((it) => inspectNodes(context, [it], ASK_TIMEOUT)));
+    refuseOtherContent(context, label, reads.flat().map(keyIn), foreign);
 
-    const nonceBytes = 16;
-    const token = hex(crypto.getRandomValues(new Uint8Array(nonceBytes))) + REVOKED_MARK;
-
-    const revokeOn = async (node: Peer, index: number): Promise<boolean> => {
-        // Skip a node that did not reply to the read above. Its key may hold anything, such as
-        // application data.
-        const unread = keys.findIndex((ofName) => !ofName[index]);
-        if (unread >= 0) throw replies[unread]?.[index]?.error ?? timeoutError();
-
-        const taken = names.filter((_, at) => keys[at]?.[index]?.holder !== null);
-        const pattern = foreign ? ANY_TEXT : ANY_TOKEN;
-        const replaced = await Promise.all(
-            taken.map((name) => replace(context, node, name, token, pattern)),
-        );
-        return replaced.includes(true);
-    };
-
-    const votes = await Promise.all(
-        context.nodes.map((node, index) => revokeOn(node, index).catch(failureOf(node))),
-    );
-
-    const writers = keys.flat().filter((key) => key && contentOf(context, key) === Content.Lock);
-    for (const writer of new Set(writers.map((key) => key?.holder?.slice(0, 2 * nonceBytes)))) {
-        await revokeRepairs(context, names, token, writer as string, votes);
-    }
-
-    const failures = votes.filter((vote) => typeof vote === "string");
-    const lacksMajority = 2 * failures.length >= votes.length;
-    if (lacksMajority) {
-        const reason = `${label} was not revoked: too few nodes answered`;
+    const token = hex(crypto.getRandomValues(new Uint8Array(NONCE_BYTES))) + REVOKED_MARK;
+    const anyValue = foreign ? ANY_TEXT : ANY_TOKEN;
+    const [end, failures] = await makePasses(context, names, reads, token, anyValue);
+    if (end === RevocationEnd.NoQuorum) {
+        const reason = `${label} may still be held: too few nodes answered`;
         throw new NoQuorumError([reason, ...failures].join("; "));
     }
-    if (!votes.includes(true)) return false;
+    if (end === RevocationEnd.Free) return false;
 
     if (now) {
         // The lock is ours now, so it can be released as usual, which notifies the next waiter.
@@ -111,29 +87,70 @@ export async function revoke(
 }
 
 /**
- * Revokes the lock on the nodes that had no key at first. The holder may have written its key there
- * meanwhile, to repair its lock. `writer` is the nonce of the holder's token. Repeats until no node
- * has that token, and updates `votes`. See `Replacement::of_writer` in the core.
+ * Replaces keys with `token`, in the passes that the core's `Revocation` decides. Resolves to its
+ * result, and to the errors of the nodes that have failed.
  */
-async function revokeRepairs(
+async function makePasses(
     context: Context,
     names: readonly string[],
+    reads: Reads,
     token: string,
-    writer: string,
-    votes: Vote[],
-): Promise<void> {
-    const revokeOn = async (node: Peer, index: number): Promise<Vote> => {
-        if (votes[index] !== false) return false;
+    anyValue: string,
+): Promise<[RevocationEnd, string[]]> {
+    const { core, nodes } = context;
+    const writers = writersIn(context, reads);
 
-        const replaced = Promise.all(names.map((it) => replace(context, node, it, token, writer)));
-        votes[index] = await replaced.then((all) => all.includes(true)).catch(failureOf(node));
-        return votes[index];
+    // The fields of a `Revocation`. Sets of nodes are bit masks.
+    const state = { occupied: 0, failed: 0, replaced: 0, stage: 0, hasReplaced: false };
+    const failures: string[] = [];
+    const fail = (index: number, error: unknown): void => {
+        state.failed |= 1 << index;
+        failures[index] = `${nodes[index]?.name}: ${nodeError(error).message}`;
     };
 
-    let replaced: Vote[];
-    do {
-        replaced = await Promise.all(context.nodes.map(revokeOn));
-    } while (replaced.includes(true));
+    for (const ofName of reads) {
+        for (const index of nodes.keys()) {
+            const key = keyIn(ofName[index]);
+            if (!key) fail(index, ofName[index]?.error ?? timeoutError());
+            else if (key.holder !== null) state.occupied |= 1 << index;
+        }
+    }
+
+    for (;;) {
+        const { occupied, failed, replaced, stage, hasReplaced } = state;
+        const [end, nextStage, visited, writer] = nextStep((steps) =>
+            core.revocation_step(
+                steps,
+                occupied,
+                writers.length,
+                failed,
+                replaced,
+                stage,
+                hasReplaced,
+            ),
+        );
+        if (end >= 0) return [end, failures.filter(Boolean)];
+
+        state.stage = nextStage;
+        state.hasReplaced = false;
+        const pattern = writers[writer] ?? anyValue;
+        const visit = async (node: Peer, index: number): Promise<void> => {
+            if (!(visited & (1 << index))) return;
+
+            const replies = names.map((name) => replace(context, node, name, token, pattern));
+            if (!(await Promise.all(replies)).includes(true)) return;
+            state.replaced |= 1 << index;
+            state.hasReplaced = true;
+        };
+        await Promise.all(nodes.map((it, at) => visit(it, at).catch((error) => fail(at, error))));
+    }
+}
+
+/** Returns the nonces of the writers whose tokens were read. */
+function writersIn(context: Context, reads: Reads): (string | undefined)[] {
+    const keys = reads.flat().map(keyIn);
+    const writers = keys.filter((key) => key && contentOf(context, key) === Content.Lock);
+    return [...new Set(writers.map((key) => key?.holder?.slice(0, 2 * NONCE_BYTES)))];
 }
 
 /** Replaces the value of a lock on one node if it matches `pattern`; see `replace.lua`. */
@@ -146,10 +163,6 @@ async function replace(
 ): Promise<boolean> {
     const key = context.keyPrefix + name;
     return `${await query(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
-}
-
-function failureOf(node: Peer): (error: unknown) => Vote {
-    return (error) => `${node.name}: ${nodeError(error).message}`;
 }
 
 /** Throws if a key holds something that must not be revoked. */

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch_core::inspection::{Content, Replacement, Sighting};
+use redlatch_core::inspection::{Replacement, Sighting};
 use redlatch_core::settings::ASK_TIMEOUT;
 use redlatch_core::{Lease, Response, Session};
-use redlatch_types::{Error, Found, Options, Resources, Vote, Votes};
+use redlatch_types::{Error, Options, Resources, Revoker, Vote};
 
 use crate::client::peer::owned;
 use crate::client::{Guard, Inner, Redlatch, host::Host};
@@ -16,8 +16,6 @@ use crate::nodes::NodeError;
 /// The ttl of a temporary lease: `revoke_now` deletes a revoked lock by adopting it as a lease and
 /// releasing that. The lease only has to outlast the release.
 const RELEASE_TTL: Duration = Duration::from_mins(1);
-/// The vote of a node that has no key to revoke.
-const FREE: Vote = Vote::Rejected { remaining: None };
 
 impl Redlatch {
     /// Takes the lock on `resources` away from its holder. Returns `false` if the lock is free.
@@ -94,29 +92,28 @@ impl Redlatch {
         let inner = &self.inner;
         let target = inner.target(&resources)?;
 
-        let nodes = 0..inner.nodes.len();
-        let looks = join_all(nodes.map(|node| inner.look_at(node, &resources))).await;
-        let sightings = || looks.iter().flatten().flatten();
-        if let Err(found) = Found::check(sightings().map(Sighting::content), is_foreign) {
-            return Err(Error::NotALock { resources, found });
-        }
-
         let revocation = Replacement::revoke(inner.nonce()?, is_foreign);
-        let votes = looks.iter().enumerate().map(async |(node, look)| match look {
-            Ok(seen) if seen.iter().all(|it| it.content() == Content::Free) => FREE,
-            Ok(_) => vote_of(inner.replace(node, &resources, revocation).await),
-            Err(error) => vote_of(Err(error.clone())),
-        });
-        let mut votes = join_all(votes).await;
+        let read = async |node| inner.read_keys(node, &resources).await.map_err(failure);
+        let reads = join_all((0..inner.nodes.len()).map(read)).await;
+        let mut revoker = match Revoker::new(inner.quorum, revocation, is_foreign, reads) {
+            Ok(revoker) => revoker,
+            Err(found) => return Err(Error::NotALock { resources, found }),
+        };
 
-        let mut writers: Vec<_> = sightings().filter_map(|it| revocation.of_writer(it)).collect();
-        writers.dedup();
-        for writer in writers {
-            inner.revoke_repairs(&resources, writer, &mut votes).await;
-        }
+        let end = loop {
+            let (nodes, replacement) = match revoker.next_pass() {
+                Ok(pass) => pass,
+                Err(end) => break end,
+            };
+
+            let replies = nodes.iter().map(|it| inner.replace(it.index(), &resources, replacement));
+            for (node, reply) in nodes.iter().zip(join_all(replies).await) {
+                revoker.handle_reply(node, reply.map_err(failure));
+            }
+        };
 
         let names = inner.nodes.iter().map(|node| node.name.clone());
-        let is_revoked = Votes::new(names.zip(votes).collect()).revoked(&resources)?;
+        let is_revoked = revoker.conclude(end, &resources, names)?;
 
         if is_revoked && now {
             // The keys have our token now, so a normal release frees them and notifies waiters.
@@ -142,7 +139,7 @@ impl Redlatch {
 
 impl Inner {
     /// Reads the keys of `resources` on one node.
-    async fn look_at(
+    async fn read_keys(
         &self,
         node: usize,
         resources: &Resources,
@@ -152,21 +149,6 @@ impl Inner {
             sightings.push(self.inspect_node(ASK_TIMEOUT, node, &self.key(name)?).await?);
         }
         Ok(sightings)
-    }
-
-    /// Revokes the holder's token on the nodes that had no key, in case the holder has since
-    /// repaired its key there. Repeats until no node accepts: see [`Replacement::of_writer`].
-    async fn revoke_repairs(&self, resources: &Resources, writer: Replacement, votes: &mut [Vote]) {
-        loop {
-            let free = votes.iter_mut().enumerate().filter(|(_, vote)| **vote == FREE);
-            let replaced = free.map(async |(node, vote)| {
-                *vote = vote_of(self.replace(node, resources, writer).await);
-                *vote == Vote::Accepted
-            });
-            if !join_all(replaced).await.contains(&true) {
-                return;
-            }
-        }
     }
 
     /// On one node, applies the `replacement` to each key of `resources` that it matches. Returns
@@ -191,10 +173,6 @@ impl Inner {
     }
 }
 
-fn vote_of(replaced: Result<bool, NodeError>) -> Vote {
-    match replaced {
-        Ok(true) => Vote::Accepted,
-        Ok(false) => FREE,
-        Err(error) => Vote::of(Response::Failed(error)),
-    }
+fn failure(error: NodeError) -> Vote {
+    Vote::of(Response::Failed(error))
 }

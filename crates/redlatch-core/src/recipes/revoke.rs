@@ -1,0 +1,111 @@
+//! A revocation: which nodes it visits, and when it has taken effect.
+//!
+//! The driver first reads the lock's keys on all nodes. It then makes *passes* over the nodes that
+//! have replied. The first pass replaces each key that the driver has read.
+//!
+//! That is not enough, because the holder repairs nodes that lack its key (R22). A node can be
+//! repaired after the first pass has visited it, and pass its probation before the other nodes are
+//! revoked. So further passes replace the holder's token, until a whole pass finds it nowhere.
+//!
+//! These passes also visit the nodes on which the first pass has replaced a key. A replaced key
+//! keeps its ttl, so a waiter's reservation is gone within 500 ms, and leaves the node free for a
+//! repair.
+
+use crate::quorum::{NodeId, NodeSet, Quorum};
+
+/// The progress of one revocation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Revocation {
+    pub quorum: Quorum,
+    /// The nodes on which the driver has read a key.
+    pub occupied: NodeSet,
+    /// How many different writers the driver has read.
+    pub writers: u32,
+    /// The nodes that have failed a command. They get no further one: a node that could not be read
+    /// may hold anything, such as an application's record.
+    pub failed: NodeSet,
+    /// The nodes on which any pass has replaced a key.
+    pub replaced: NodeSet,
+    /// 0 before the first pass, and 1 during it. The passes for writer `i` have stage `i + 2`.
+    pub stage: u32,
+    /// Whether the current pass has replaced a key.
+    pub has_replaced: bool,
+}
+
+/// One pass. The driver sends a [replacement](crate::inspection::Replacement) to `nodes`, and waits
+/// until all have replied or failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Pass {
+    pub nodes: NodeSet,
+    /// The index of the writer whose token to replace, or `None` for any token. Other tokens that
+    /// appear after the first pass belong to later attempts, and stay.
+    pub writer: Option<usize>,
+}
+
+/// The result of a revocation.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RevocationEnd {
+    /// The holder cannot renew the lock any more.
+    Revoked,
+    /// A majority had no key to replace.
+    Free,
+    /// Too few nodes have replied, so the holder may keep the lock.
+    NoQuorum,
+}
+
+impl Revocation {
+    #[must_use]
+    pub const fn new(quorum: Quorum, writers: u32) -> Self {
+        Self {
+            quorum,
+            occupied: NodeSet::EMPTY,
+            writers,
+            failed: NodeSet::EMPTY,
+            replaced: NodeSet::EMPTY,
+            stage: 0,
+            has_replaced: false,
+        }
+    }
+
+    /// Records whether a node had a key when the driver read it. `None` means that it has failed.
+    pub const fn handle_read(&mut self, node: NodeId, has_key: Option<bool>) {
+        match has_key {
+            Some(true) => self.occupied.insert(node),
+            Some(false) => {}
+            None => self.failed.insert(node),
+        }
+    }
+
+    /// Records whether a node has replaced a key in this pass. `None` means that it has failed.
+    pub const fn handle_reply(&mut self, node: NodeId, is_replaced: Option<bool>) {
+        match is_replaced {
+            Some(true) => {
+                self.replaced.insert(node);
+                self.has_replaced = true;
+            }
+            Some(false) => {}
+            None => self.failed.insert(node),
+        }
+    }
+
+    /// Begins the next pass, or returns the result.
+    pub const fn next_pass(&mut self) -> Result<Pass, RevocationEnd> {
+        let has_found_writer = self.stage > 1 && self.has_replaced;
+        self.has_replaced = false;
+        if !has_found_writer {
+            self.stage += 1;
+        }
+
+        let working = self.quorum.nodes().minus(self.failed);
+        match self.stage.checked_sub(2) {
+            None => Ok(Pass { nodes: working.intersection(self.occupied), writer: None }),
+            Some(writer) if writer < self.writers => {
+                Ok(Pass { nodes: working, writer: Some(writer as usize) })
+            }
+            Some(_) if working.len() < self.quorum.majority() => Err(RevocationEnd::NoQuorum),
+            Some(_) if self.replaced.is_empty() => Err(RevocationEnd::Free),
+            Some(_) => Err(RevocationEnd::Revoked),
+        }
+    }
+}
