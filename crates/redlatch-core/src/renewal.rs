@@ -82,6 +82,11 @@ pub(crate) fn renew_at(now: Instant, valid_until: Instant, validity_nanos: u64) 
     due_at(valid_until, validity_nanos).max(now.plus_nanos(min_step(validity_nanos)))
 }
 
+/// Returns when the next renewal is due after one at `renewed_at`.
+pub(crate) const fn after(renewed_at: Instant, validity_nanos: u64) -> Instant {
+    due_at(renewed_at.plus_nanos(validity_nanos), validity_nanos)
+}
+
 /// Returns when a third of a lease's validity has passed.
 pub(crate) const fn due_at(valid_until: Instant, validity_nanos: u64) -> Instant {
     // A validity is at most 100 years, so doubling it does not overflow.

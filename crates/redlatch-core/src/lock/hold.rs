@@ -29,6 +29,10 @@ pub(crate) struct Hold {
     heartbeat_commands: u8,
     long: Option<LongExtension>,
     repairs: Repairs,
+    /// From this time on, the application's next extension counts as a renewal, and so leads to
+    /// repairs (R22). Each extension postpones the timer's renewal, which might otherwise never
+    /// come. `Instant::MAX` for a lock that makes no repairs.
+    renewal_due_at: Instant,
 }
 
 /// The latest extension that `extend_for` has requested with a ttl longer than the lock's.
@@ -110,7 +114,11 @@ impl Hold {
             heartbeat_commands: 0,
             long: None,
             repairs: Repairs::default(),
+            renewal_due_at: Instant::MAX,
         };
+        if hold.makes_repairs(config) {
+            hold.renewal_due_at = renewal::after(now, config.validity_nanos());
+        }
         hold.schedule_renewal(config, now);
         hold
     }
@@ -184,6 +192,10 @@ impl Hold {
         let expiry_nanos = config.drift().expiry_nanos(config.ttl());
         self.expires_at = self.expires_at.max(now.plus_nanos(expiry_nanos));
 
+        if let Extension::Due(at) = &mut self.extension {
+            *at = self.repairs.renew_by(now, config.validity_nanos()).min(*at);
+        }
+
         let token = self.token;
         Some(Command {
             id: CommandId { token, sent: now, round, node, kind: Kind::Repair, joins: false },
@@ -224,15 +236,17 @@ impl Hold {
             config.quorum().nodes().minus(self.sent_to).union(self.on_probation());
         self.extension = Extension::Running(round);
 
-        // Track the extension for repairs only if this is a writer's lock. A repair is an acquire,
-        // and a reader's acquire has two problems: nodes reject it while a writer is waiting, and
-        // it raises the fence.
-        if config.renewal().is_some() && !self.token.is_shared() {
-            // Only a renewal triggers repairs. The timer also retries a failed `extend_for`, which
-            // has a longer ttl. That retry must not count as a renewal: the application may hand
-            // the lock over after `extend_for`, and the new owner would not know which nodes a
-            // repair has put on probation.
-            let is_renewal = is_due && self.wanted_ttl(config) == config.ttl();
+        if self.makes_repairs(config) {
+            // Only a renewal triggers repairs. The application may hand the lock over right after
+            // an extension of its own, and the new owner would not know which nodes a repair has
+            // put on probation. The timer also retries a failed `extend_for`, which has a longer
+            // ttl.
+            let is_timed = is_due && self.wanted_ttl(config) == config.ttl();
+            let is_renewal = is_timed || now >= self.renewal_due_at;
+            if is_renewal {
+                self.renewal_due_at = renewal::after(now, config.validity_nanos());
+            }
+
             // Repairs would exceed the budget of metered heartbeats.
             let is_metered = is_heartbeat && config.heartbeats() == Some(Heartbeats::Metered);
             self.repairs.on_extension(now, number, is_renewal && !is_metered);
@@ -246,6 +260,13 @@ impl Hold {
 
         let expiry_nanos = config.drift().expiry_nanos(config.key_ttl(self.wanted_ttl(config)));
         self.expires_at = self.expires_at.max(now.plus_nanos(expiry_nanos));
+    }
+
+    /// Returns `true` for a writer's lock that is renewed. A repair is an acquire, and a reader's
+    /// acquire has two problems: nodes reject it while a writer is waiting, and it raises the
+    /// fence.
+    const fn makes_repairs(&self, config: &Config) -> bool {
+        config.renewal().is_some() && !self.token.is_shared()
     }
 
     /// Makes the extension that begins now, as round `number`, use the longer `ttl`. Returns
@@ -393,8 +414,9 @@ impl Hold {
     fn schedule_renewal(&mut self, config: &Config, now: Instant) {
         let promised_until = self.promises.valid_until(config.quorum());
         let is_needed = config.renewal().is_some() && promised_until < self.hold_until;
-        let at = is_needed.then(|| renewal::renew_at(now, promised_until, config.validity_nanos()));
-        self.schedule(config, now, at);
+        let at = renewal::renew_at(now, promised_until, config.validity_nanos());
+        let at = at.min(self.repairs.renew_by(now, config.validity_nanos()));
+        self.schedule(config, now, is_needed.then_some(at));
     }
 
     /// Schedules the next extension for `due_at`, unless a heartbeat is due earlier (R14).

@@ -20,6 +20,7 @@
 
 use crate::command::{CommandId, Kind, Reply};
 use crate::quorum::{NodeId, NodeSet};
+use crate::renewal;
 use crate::time::Instant;
 
 /// The repairs of one lease.
@@ -32,6 +33,8 @@ pub(super) struct Repairs {
     restored: NodeSet,
     /// The nodes on probation whose latest repair has no reply yet, and so may still run.
     in_flight: NodeSet,
+    /// Whether any node was ever sent a repair.
+    has_repaired: bool,
     /// The latest extension. It is `None` before the first one, and always for a lock that makes no
     /// repairs: a reader's lock, or one without automatic renewal.
     latest: Option<Extension>,
@@ -63,7 +66,13 @@ impl Repairs {
         self.in_flight
     }
 
-    /// Records the start of an extension. Only an automatic renewal leads to repairs.
+    /// Returns the latest time for the next renewal. A repaired key has only the lock's ttl, even
+    /// if a longer extension makes the other keys last. It would expire if renewals followed those.
+    pub(super) const fn renew_by(&self, now: Instant, validity_nanos: u64) -> Instant {
+        if self.has_repaired { renewal::after(now, validity_nanos) } else { Instant::MAX }
+    }
+
+    /// Records the start of an extension. Only a renewal leads to repairs.
     pub(super) const fn on_extension(&mut self, now: Instant, round: u32, is_renewal: bool) {
         self.latest = Some(Extension {
             round,
@@ -160,6 +169,7 @@ impl Repairs {
         latest.repaired.insert(node);
         self.in_flight.insert(node);
         self.on_probation.insert(node);
+        self.has_repaired = true;
         Some((node, latest.round))
     }
 }

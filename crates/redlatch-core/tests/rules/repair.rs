@@ -42,6 +42,29 @@ fn only_a_renewal_that_a_majority_has_accepted_repairs_and_only_where_it_was_rej
 }
 
 #[test]
+fn an_extension_repairs_once_a_renewal_is_due_and_later_renewals_keep_the_key() {
+    let ttl = renewed().ttl().millis();
+    for extended_for in [ttl, 10 * ttl] {
+        let mut rig = Rig::held(renewed());
+        // Each extension postpones the timer's renewal.
+        for (at, repaired) in [(ttl / 5, set([])), (2 * ttl / 5, set([2]))] {
+            rig.at(at).extend_for(extended_for);
+            assert_eq!(targets(&rig.commands()), set(0..3));
+            rig.reply_in_order(&[YES, YES, NO]);
+            rig.event();
+            assert_eq!(targets(&rig.commands()), repaired, "at {at} ms, for {extended_for} ms");
+        }
+
+        rig.answer(2, YES);
+        for _ in 0..3 {
+            let expiry = rig.now().saturating_add(millis(ttl / 2));
+            renew(&mut rig, [YES; 3]);
+            assert!(rig.now() < expiry, "for {extended_for} ms");
+        }
+    }
+}
+
+#[test]
 fn a_repaired_node_does_not_count_before_it_has_passed_its_probation() {
     for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0]] {
         let mut rig = repairing();

@@ -185,6 +185,12 @@ impl Rig {
         result
     }
 
+    pub(crate) fn extend_for(&mut self, millis: u64) {
+        let ttl = Ttl::from_millis(millis).expect("a ttl");
+        self.lock.extend_for(self.now, ttl).expect("the lock is held");
+        self.drain();
+    }
+
     pub(crate) fn release(&mut self) -> Result<(), WrongPhase> {
         let result = self.lock.release(self.now);
         self.drain();
