@@ -418,6 +418,34 @@ fn work_checks_its_lock() {
 }
 
 #[test]
+fn neither_a_check_nor_the_mark_of_a_job_counts_a_node_on_probation() {
+    // The first renewal repairs node 2. Node 1 then loses the key before the second.
+    let lose_two = async |world: &World| {
+        world.flush_node(2);
+        while world.tokens("report").len() + world.tokens("report@1").len() < 3 {
+            world.sleep(SECOND).await;
+        }
+        world.flush_node(1);
+    };
+
+    let world = World::of(3);
+    let checked = world.run(world.client().using("report", 60 * SECOND, async |lock| {
+        world.sleep(SECOND).await;
+        lose_two(&world).await;
+        assert_eq!(lock.check().await.unwrap_err().loss(), Some(Loss::Rejected));
+    }));
+    assert_eq!(checked.unwrap_err().loss(), Some(Loss::Rejected));
+
+    let world = World::of(3);
+    let ran = world.run(world.client().once("report", "1", 600 * SECOND, async |_| {
+        world.sleep(SECOND).await;
+        lose_two(&world).await;
+        Ok::<_, Error>(())
+    }));
+    assert_eq!(ran.unwrap_err().loss(), Some(Loss::Rejected));
+}
+
+#[test]
 fn once_costs_9_requests_and_waits_for_a_hung_node_only_briefly_and_without_wait_until() {
     for (fault, has_wait_until, delay) in [
         (Fault::None, false, Duration::ZERO),

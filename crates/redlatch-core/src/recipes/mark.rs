@@ -40,6 +40,9 @@ pub struct Marking {
     /// The nodes that have neither the token nor its mark.
     pub rejected: NodeSet,
     pub filled: NodeSet,
+    /// The nodes that may have the token only from a repair (R22). They count as nodes without the
+    /// token, and their marks count as fills: only once [filling is allowed](Self::may_fill).
+    pub on_probation: NodeSet,
 }
 
 /// One round of marking. The driver sleeps for `after`, and sends the mark to `nodes`. It then
@@ -78,6 +81,7 @@ impl Marking {
             stored: NodeSet::EMPTY,
             rejected: NodeSet::EMPTY,
             filled: NodeSet::EMPTY,
+            on_probation: NodeSet::EMPTY,
         }
     }
 
@@ -120,9 +124,12 @@ impl Marking {
     /// The driver calls this after each reply, even a late one, and when a round is over. A fill
     /// counts as stored only if its reply is `OK`.
     pub fn take_fills(&mut self, elapsed: Duration, is_round_over: bool) -> MarkRound {
-        let due = if self.may_fill(is_round_over) { self.rejected } else { NodeSet::EMPTY };
-        let nodes = due.minus(self.filled);
-        self.filled = self.filled.union(nodes);
+        let mut nodes = NodeSet::EMPTY;
+        if self.may_fill(is_round_over) {
+            nodes = self.rejected.minus(self.filled);
+            self.filled = self.filled.union(nodes);
+            self.on_probation = NodeSet::EMPTY;
+        }
         MarkRound { after: Duration::ZERO, nodes, ttl_ms: self.ttl_ms(nanos(elapsed)) }
     }
 
@@ -158,13 +165,14 @@ impl Marking {
     #[must_use]
     pub fn end(&self) -> Option<MarkEnd> {
         let majority = self.quorum.majority();
-        if self.stored.len() >= majority {
+        if self.stored.minus(self.on_probation).len() >= majority {
             return Some(MarkEnd::Stored);
         }
 
         // Report a loss only in the first round. In later rounds, the key may simply have expired
         // after the job ended.
         let failure = if self.rounds > 1 { MarkEnd::Unconfirmed } else { MarkEnd::Lost };
-        (self.quorum.nodes().minus(self.rejected).len() < majority).then_some(failure)
+        let without_token = self.rejected.union(self.on_probation);
+        (self.quorum.nodes().minus(without_token).len() < majority).then_some(failure)
     }
 }

@@ -1,8 +1,11 @@
 //! The repair of nodes that have lost a held lock's key, and their probation (R22).
 
+use redlatch_core::recipes::mark::{MarkEnd, Marking};
 use redlatch_core::{Config, Event, Loss, Renewal, Reply};
 
-use crate::support::{NO, Rig, UNKNOWN, YES, config, millis, quarantined, set, targets, token};
+use crate::support::{
+    NO, Rig, UNKNOWN, YES, config, millis, node, quarantined, set, targets, token,
+};
 
 fn renewed() -> Config {
     config(3).with_renewal(Renewal::up_to(millis(3_600_000)))
@@ -131,4 +134,28 @@ fn a_repair_that_lands_after_the_release_is_released_too() {
 
     rig.reply(&repair, YES);
     rig.assert_releases(1, [2]);
+}
+
+#[test]
+fn the_mark_of_a_node_on_probation_hides_no_loss_and_counts_like_a_fill() {
+    for (second, before_round_ends, end) in [
+        (Some(true), Some(MarkEnd::Stored), MarkEnd::Stored),
+        (Some(false), Some(MarkEnd::Lost), MarkEnd::Lost),
+        (None, None, MarkEnd::Stored),
+    ] {
+        let marking = Marking::new(renewed().quorum(), millis(60_000), millis(10_000), false);
+        let mut marking = Marking { on_probation: set([2]), ..marking };
+        marking.next(millis(0), true).expect("a first round");
+
+        for (index, reply) in [(2, Some(true)), (0, Some(true)), (1, second)] {
+            if let Some(is_stored) = reply {
+                marking.handle_answer(node(index), is_stored);
+                marking.take_fills(millis(1), false);
+            }
+        }
+        assert_eq!(marking.end(), before_round_ends, "{second:?}");
+
+        marking.take_fills(millis(500), true);
+        assert_eq!(marking.end(), Some(end), "{second:?}");
+    }
 }

@@ -5,7 +5,7 @@ import { getEventListeners } from "node:events";
 import { test } from "node:test";
 import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, announce, holder, ioredis, lead, once, revoke } from "redlatch";
 import { FakeRedlatch } from "redlatch/testing";
-import { useServers } from "../../../../tests/kit/fleet.js";
+import { taken, useServers } from "../../../../tests/kit/fleet.js";
 import { until } from "../../../../tests/kit/processes.js";
 import { freezeTime, useVirtualTime } from "../../../../tests/kit/time.js";
 import "./installed.js";
@@ -51,6 +51,22 @@ test("an impossible number of permits is refused, and another client's number is
     await (await new Semaphore(client(), "imports", 4).acquire(TTL, patience)).release();
     await until("it is reported", () => reported.length > 0);
     assert.deepEqual(reported[0], { semaphore: "imports", ours: 4, theirs: 3 });
+});
+
+test("neither a check nor the mark of a job counts a node on probation", async () => {
+    // The first renewal repairs the last node. The second node then loses the key.
+    const loseTwo = async (key) => {
+        await taken(servers, key);
+        await servers[2].client.del(key);
+        await taken(servers, key);
+        await servers[1].client.del(key);
+    };
+
+    const lock = await client().acquire("checked", 15_000, { renewUpTo: 10 * TTL });
+    await loseTwo("checked");
+    assert.equal(await lock.check(), 0);
+
+    await assert.rejects(once(client(), "marked", 1, TTL, () => loseTwo("marked@1")), LostError);
 });
 
 test("a client that has told its name is known as the holder, until its lock is revoked", async () => {

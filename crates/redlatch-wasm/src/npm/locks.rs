@@ -12,7 +12,7 @@ use super::imports::Loop;
 use super::names::{Answer, Input};
 use super::problem::{Invalid, Problem};
 use super::settings::Settings;
-use super::values::{MAX_ITEMS, duration, millis, texts, value, write};
+use super::values::{MAX_ITEMS, bits, duration, millis, texts, value, write};
 use crate::driver::Target;
 
 #[wasm_bindgen]
@@ -140,6 +140,11 @@ impl Core {
             driver.host.this.late_reply(millis(node_timeout));
         }
         Answer::of(&response) as u32
+    }
+
+    /// As [`Session::on_probation`], as a bit mask.
+    pub fn on_probation(&self, lock: usize) -> u32 {
+        self.0.lock(lock).map_or(0, |driver| bits(driver.session().on_probation()))
     }
 
     /// As [`Session::has_spent_budget`].

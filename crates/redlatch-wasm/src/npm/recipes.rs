@@ -98,6 +98,7 @@ impl Core {
         rounds: u32,
         stored: u32,
         rejected: u32,
+        on_probation: u32,
         elapsed: f64,
         is_awaited: bool,
     ) {
@@ -105,6 +106,7 @@ impl Core {
             rounds,
             stored: self.0.nodes(stored),
             rejected: self.0.nodes(rejected),
+            on_probation: self.0.nodes(on_probation),
             ..Marking::new(self.0.quorum, duration(keep), duration(validity), is_http)
         };
         match marking.next(duration(elapsed), is_awaited) {
@@ -114,10 +116,17 @@ impl Core {
     }
 
     /// As [`Marking::may_fill`].
-    pub fn may_fill(&self, stored: u32, rejected: u32, is_round_over: bool) -> bool {
-        let (stored, rejected) = (self.0.nodes(stored), self.0.nodes(rejected));
+    pub fn may_fill(
+        &self,
+        stored: u32,
+        rejected: u32,
+        on_probation: u32,
+        is_round_over: bool,
+    ) -> bool {
+        let [stored, rejected, on_probation] =
+            [stored, rejected, on_probation].map(|it| self.0.nodes(it));
         let new = Marking::new(self.0.quorum, Duration::ZERO, Duration::ZERO, false);
-        Marking { stored, rejected, ..new }.may_fill(is_round_over)
+        Marking { stored, rejected, on_probation, ..new }.may_fill(is_round_over)
     }
 
     /// Returns how many requests a recipe may make in addition to the default budget, or -1 if it

@@ -112,6 +112,10 @@ impl World {
         self.nodes.iter().for_each(|node| node.borrow_mut().flush());
     }
 
+    pub(crate) fn flush_node(&self, node: usize) {
+        self.nodes[node].borrow_mut().flush();
+    }
+
     /// Returns the token in this key on each node that has one.
     pub(crate) fn tokens(&self, name: &str) -> Vec<Token> {
         let now = self.wall().as_millis() as u64;

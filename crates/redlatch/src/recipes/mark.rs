@@ -36,10 +36,11 @@ impl Redlatch {
         // `take_lease` removes the lock from the engine. Count the lease as active anyway, so that
         // `shutdown` waits until the done marker is stored.
         let detached = self.inner.engine.detach_lease();
-        let lease = match guard.take_lease(End::Released) {
-            Ok(lease) => lease,
+        let (lease, on_probation) = match guard.take_lease(End::Released) {
+            Ok(taken) => taken,
             Err(error) => return Err(guard.fail(error).await),
         };
+        let marking = Marking::new(self.inner.quorum, keep, clock::until(lease.valid_until), false);
 
         let mut mark = Mark {
             client: Arc::downgrade(&self.inner),
@@ -48,7 +49,7 @@ impl Redlatch {
             errors: BTreeMap::new(),
             token: lease.token,
             since: clock::now(),
-            marking: Marking::new(self.inner.quorum, keep, clock::until(lease.valid_until), false),
+            marking: Marking { on_probation, ..marking },
         };
 
         let metrics = self.inner.metrics.clone();

@@ -37,12 +37,13 @@ const UNFINISHED = -1;
 export async function markDone(lock: Lock, keep: number, options: LockOptions): Promise<void> {
     const { hold, resources } = lock;
     const remaining = lock.remaining();
+    const onProbation = hold.onProbation();
     if (remaining > 0) hold.detach();
     // If the lock was lost, `release` rejects with the `LostError` once the remaining keys are
     // released.
     if (hold.loss) return hold.release();
 
-    const mark = new Mark(lock, keep, remaining, options.nodeTimeout);
+    const mark = new Mark(lock, keep, remaining, onProbation, options.nodeTimeout);
     if (remaining === 0) {
         const isMarked = await mark.afterRelease();
         if (!isMarked) reportUnmarked(lock, mark);
@@ -100,16 +101,19 @@ class Mark {
     /** Bit masks of the nodes that have stored the mark, and of the nodes that have rejected it. */
     #stored = 0;
     #rejected = 0;
+    /** See `Marking::on_probation` in the core. */
+    #onProbation: number;
     /** The commands of the latest round. */
     #replies: Promise<void>[] = [];
     /** For each node that `#fillRejecting` has sent a `SET NX`, the promise of that command. */
     readonly #fills: Promise<unknown>[] = [];
 
-    constructor(lock: Lock, keep: number, validity: number, nodeTimeout = 0) {
+    constructor(lock: Lock, keep: number, validity: number, onProbation: number, nodeTimeout = 0) {
         this.#context = lock.hold.context;
         this.#lock = lock;
         this.#keep = keep;
         this.#validity = validity;
+        this.#onProbation = onProbation;
         this.#timeout = Math.max(nodeTimeout, ASK_TIMEOUT);
         this.#begunAt = this.#context.clock.performance();
     }
@@ -190,7 +194,8 @@ class Mark {
      */
     #fillRejecting(isRoundOver: boolean): void {
         const { core, nodes } = this.#context;
-        if (!core.may_fill(this.#stored, this.#rejected, isRoundOver)) return;
+        if (!core.may_fill(this.#stored, this.#rejected, this.#onProbation, isRoundOver)) return;
+        this.#onProbation = 0;
 
         for (const node of nodes.keys()) {
             const hasRejected = (this.#rejected >> node) & 1;
@@ -228,6 +233,7 @@ class Mark {
                 this.#rounds,
                 this.#stored,
                 this.#rejected,
+                this.#onProbation,
                 elapsed,
                 isAwaited,
             ),

@@ -33,6 +33,8 @@ pub(super) async fn mark_done(
         Ok(lease) => lease.token,
         Err(error) => return Err(guard.fail(error).await),
     };
+    marking.on_probation = guard.driver().session().on_probation();
+
     let mark = Rc::new(Mark {
         client: client.clone(),
         resources: guard.resources().clone(),

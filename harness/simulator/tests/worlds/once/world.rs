@@ -506,8 +506,9 @@ impl World {
             let now = self.kernel.instant();
             let lease = self.sessions[hold].session.hand_over(now).expect("it was not lost");
             let validity = lease.valid_until.saturating_duration_since(now);
-            self.replicas[replica].mark =
-                Some((Marking::new(self.quorum, self.scenario.keep, validity, true), lease.token));
+            let mut marking = Marking::new(self.quorum, self.scenario.keep, validity, true);
+            marking.on_probation = self.sessions[hold].session.on_probation();
+            self.replicas[replica].mark = Some((marking, lease.token));
             self.finished_at = Some(now.as_nanos());
             if self.scenario.fault == Some(Fault::Revoked) {
                 self.nodes[..2].iter_mut().for_each(|node| node.set_key(NAME, None));
