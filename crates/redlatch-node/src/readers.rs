@@ -7,7 +7,8 @@ use redlatch_core::names;
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Standing, Token, Waiting};
 
 use crate::cell::{
-    Cell, Key, RESERVATION_MS, WallMillis, is_peek, is_released_by, reply, reservation,
+    Cell, Key, RESERVATION_MS, WallMillis, is_peek, is_released_by, is_reservation, reply,
+    reservation,
 };
 use crate::queue::{Notified, Notify, Role, Waiter};
 
@@ -240,7 +241,15 @@ impl<const R: usize> Readers<R> {
         if was_reserved || cell.owner(now) == Some(Token::READERS) {
             cell.key = self.key(now);
         }
-        cell.join(now, &token, position).0 || was_reserved || was_in
+        let (is_queued, _) = cell.join(now, &token, position);
+
+        // R22: the reservations of a failed attempt must not keep the key from a writer's repair.
+        let has_failed = is_queued && was_in && cell.owner(now) == Some(Token::READERS);
+        if has_failed && self.iter(now).all(|entry| is_reservation(&entry.token)) {
+            self.remove(|_| true);
+            cell.key = None;
+        }
+        is_queued || was_reserved || was_in
     }
 
     fn release_writer<const W: usize>(

@@ -7,6 +7,7 @@ mod cluster;
 mod custom_transport;
 mod lists;
 mod restart_guard;
+mod shared;
 mod texts;
 
 use redis::{Connection, ConnectionLike, ErrorKind, RedisResult, ServerErrorKind};

@@ -92,8 +92,9 @@ short_names! {
     b"had_token" Aq, b"keep_readers_out" Ar, b"has_left" As, b"number" At, b"reservation" Au,
     b"update_key" Av, b"new" Aw, b"known" Ax, b"is_in" Ay, b"is_kept_out" Az, b"name" AA,
     b"list" AB, b"head" AC, b"waits" AD, b"attempts" AE, b"stored" AF, b"is_of_readers" AG,
-    b"is_first" AH, b"deadline" AI, b"all" AJ, b"rest" AK, b"place" AL, b"renewed" AM, b"before" AN,
+    b"is_alone" AH, b"deadline" AI, b"all" AJ, b"rest" AK, b"place" AL, b"renewed" AM, b"before" AN,
     b"was_whole" AO, b"answer" AP, b"is_partial" AQ, b"by_names" AR, b"j" AS, b"other" AT,
+    b"was_in" AU, b"has_only_reservations" AV, b"has_queue" AW, b"has_waiters" AX,
 }
 
 /// The maximum length of an assembled script.

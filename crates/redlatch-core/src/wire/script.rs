@@ -44,7 +44,7 @@ macro_rules! script {
 //   the subscribers of one server (`pubsub.c` of Redis 7.0.15).
 
 /// Takes the key for a token and raises its fence number.
-pub const ACQUIRE: Script = script!("acquire.lua", "da6676267ed58264369303dddcac1242e5e0de86");
+pub const ACQUIRE: Script = script!("acquire.lua", "a52fbe87db63ab198b70d1156ea993908d3b9fe7");
 /// Raises the fence number of a key that holds a token.
 pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de94df80");
 /// Extends the expiry of a key that holds a token.
@@ -63,7 +63,7 @@ pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b10
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
-    script!("acquire_several.lua", "84a1ea1b6bcfd82328207f4d6e52031404d8d080");
+    script!("acquire_several.lua", "9d30507850aa9d61a2c19acdbad73ccb25555999");
 /// [`SEAL`] for several keys.
 pub const SEAL_SEVERAL: Script =
     script!("seal_several.lua", "16003061287fc54ca798b6a96b5003895d13d881");
@@ -81,7 +81,7 @@ pub const INSPECT_SEVERAL: Script =
 pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a7091b4ab");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "b2d16250031232ec0c3adae3d18980ef36a3911f");
+pub const SHARED: Script = script!("shared.lua", "7435cd2146dd03e5af9b9a4d47fd44aa883382a8");
 
 /// Replaces the value of a lock's key, to revoke the lock.
 #[doc(hidden)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use redlatch_core::{
     Command, Config, Event, Hints, NodeList, Op, Proposal, Quorum, Renewal, Reply, Retry, Session,
-    Ttl,
+    Token, Ttl,
 };
 use redlatch_node::{Guard, is_reservation};
 
@@ -33,6 +33,7 @@ struct Scenario {
     standbys: usize,
     /// Whether the standbys get notifications. Otherwise they poll.
     listens: bool,
+    are_readers: bool,
     /// A planted bug, to show that the test can fail: repairs are dropped.
     drops_repairs: bool,
 }
@@ -40,8 +41,11 @@ struct Scenario {
 #[test]
 fn a_renewed_lock_survives_reboots_of_one_node_at_a_time() {
     for (nodes, has_guard) in [(3, false), (3, true), (5, false), (5, true)] {
-        for (standbys, listens) in [(0, false), (2, true), (4, true), (2, false)] {
-            let scenario = Scenario { nodes, has_guard, standbys, listens, drops_repairs: false };
+        let writers = [(0, false), (2, true), (4, true), (2, false)].map(|it| (it, false));
+        let readers = [(4, true), (4, false)].map(|it| (it, true));
+        for ((standbys, listens), are_readers) in writers.into_iter().chain(readers) {
+            let scenario =
+                Scenario { nodes, has_guard, standbys, listens, are_readers, drops_repairs: false };
             let canary = Scenario { drops_repairs: true, ..scenario };
 
             let mut postponed = 0;
@@ -64,7 +68,7 @@ enum Own {
 
 #[derive(Clone, Copy, Default)]
 struct Server {
-    data: Node,
+    data: Node<8>,
     guard: Guard,
     run_id: u64,
     down_until: u64,
@@ -91,7 +95,9 @@ impl World {
             .with_retry(Retry::within(Duration::from_secs(3_600)))
             .with_renewal(Renewal::up_to(Duration::MAX));
         let addresses: Vec<_> = (0..scenario.nodes).map(|node| format!("node-{node}")).collect();
-        let client = |_| {
+        let client = |number| {
+            let is_reader = scenario.are_readers && number != HOLDER;
+            let config = if is_reader { config.shared() } else { config };
             (Session::new(config), NodeList::new(quorum, addresses.iter().map(String::as_bytes)))
         };
 
@@ -213,7 +219,12 @@ impl World {
         // Postpone the next reboot if a standby's key has blocked a repair. Don't postpone it for a
         // reservation, which must not block a repair.
         let is_rejected = matches!(reply, Due::Input(Input::Answer(_, Reply::Rejected { .. }, _)));
-        let is_taken = server.data.cell.owner(wall).is_some_and(|owner| !is_reservation(&owner));
+        let is_taken = match server.data.cell.owner(wall) {
+            Some(Token::READERS) => {
+                server.data.readers.iter(wall).any(|it| !is_reservation(&it.token))
+            }
+            owner => owner.is_some_and(|owner| !is_reservation(&owner)),
+        };
         if op.is_repair() && is_rejected && is_taken {
             self.next_reboot_at = self.next_reboot_at.max(now + TWO_RENEWALS);
             self.postponed += 1;

@@ -28,16 +28,23 @@ local held, number = redis.call('GET', LOCK), tonumber(NUMBER)
 local nonce = string.sub(TOKEN, 1, NONCE_DIGITS)
 local reservation = nonce .. RESERVED
 -- If the key has another value, it was lost or revoked, and no reader may count on this node.
-redis.call('ZREMRANGEBYSCORE', READERS, 0, held == READERS_TOKEN and now - 1 or 'inf')
-local is_in = redis.call('ZSCORE', READERS, TOKEN)
+local is_read = held == READERS_TOKEN
+redis.call('ZREMRANGEBYSCORE', READERS, 0, is_read and now - 1 or 'inf')
+local is_in = is_read and COMMAND ~= 'release' and redis.call('ZSCORE', READERS, TOKEN)
 --@include queue
 --@include queue_writes
 --@include may_read
 
+-- Most readers have no rivals, and can skip all calls that concern the queue.
+local function has_queue()
+  return redis.call('ZRANGE', QUEUE, '0', '0')[1]
+end
+
 -- Only the key keeps writers out, so it lasts as long as its last reader. A `fence` that is given
 -- lasts at least as long, and is stored with a zero before it, which marks it as that of readers.
-local function update_key(fence)
-  local last = redis.call('ZRANGE', READERS, -1, -1, 'WITHSCORES')[2]
+-- `last` is when the last reader expires, if the caller knows that.
+local function update_key(fence, last)
+  last = last or redis.call('ZRANGE', READERS, -1, -1, 'WITHSCORES')[2]
   if last then
     -- `math.max` of Lua 5.4 takes no strings.
     last = tonumber(last)
@@ -54,19 +61,38 @@ local function update_key(fence)
   end
 end
 
+-- Reads one entry more than an acquire can reserve. With so many, it assumes that one is a reader.
+local function has_only_reservations()
+  for i, reader in ipairs(redis.call('ZRANGE', READERS, 0, MAX_STEPS)) do
+    if i > MAX_STEPS or string.sub(reader, ATTEMPT_AT) ~= RESERVED then return false end
+  end
+  return true
+end
+
 if COMMAND == 'release' then
   -- Its own attempts by name, unless they are many: there may be thousands of readers.
   local done, attempts, own = REJECTED, tonumber(string.sub(TOKEN, ATTEMPT_AT + 1), 16), {reservation}
-  for i = 1, math.min(attempts, 50) do own[i + 1] = string.format('%se%07x', nonce, i) end
-  for _, reader in ipairs(attempts > 50 and redis.call('ZRANGE', READERS, 0, -1) or own) do
-    -- Not a later attempt: this release may be delayed, and that attempt may hold the lock (R4).
-    if string.sub(reader, 1, NONCE_DIGITS) == nonce and reader <= TOKEN then
-      done = math.max(done, redis.call('ZREM', READERS, reader))
+  if attempts <= 50 then
+    for i = 1, attempts do own[i + 1] = string.format('%se%07x', nonce, i) end
+  else
+    for _, reader in ipairs(redis.call('ZRANGE', READERS, 0, -1)) do
+      -- Not a later attempt: this release may be delayed, and that attempt may hold the lock (R4).
+      if string.sub(reader, 1, NONCE_DIGITS) == nonce and reader <= TOKEN then own[#own + 1] = reader end
     end
   end
+  if redis.call('ZREM', READERS, unpack(own)) > 0 then done = ACCEPTED end
   if held == reservation then done, held = ACCEPTED, READERS_TOKEN end
   if held == READERS_TOKEN then update_key() end
+  if not WAIT and not has_queue() then return {done} end
+  local was_in = done == ACCEPTED
   --@include join
+  -- This reader's attempt has failed, and it waits again. It may have reserved places for other
+  -- waiting readers, whose attempts would do the same. The key of an empty node would then never be
+  -- free for the repair of the writer that they all wait for (R22).
+  if was_in and is_queued and held == READERS_TOKEN and has_only_reservations() then
+    redis.call('DEL', LOCK, READERS)
+    held = false
+  end
   -- A writer outside the queue would never find the key free if it went from reader to reader.
   if not held and (not wanted() or first_writer()) then
     --@include hand_over
@@ -94,17 +120,18 @@ if COMMAND == 'extend' then
   return {ACCEPTED}
 end
 
-sweep()
+local has_waiters = has_queue()
+if has_waiters then sweep() end
 -- A reader for which the key or a place among the readers is reserved comes in, whoever waits.
-if not is_in and held ~= reservation and redis.call('ZREM', READERS, reservation) == 0 then
-  local left = held and redis.call('PTTL', LOCK) or wanted()
+if not is_in and held ~= reservation and not (is_read and redis.call('ZREM', READERS, reservation) > 0) then
+  local left = held and redis.call('PTTL', LOCK) or has_waiters and wanted()
   local is_kept_out = false
-  if held and held ~= READERS_TOKEN then
+  if held and not is_read then
     --@include is_taken
     is_kept_out = is_taken
   end
   -- `may_read` comes last, because it may walk through the queue.
-  if is_kept_out or not may_read() then
+  if is_kept_out or has_waiters and not may_read() then
     --@include reject
   end
 end
@@ -113,7 +140,7 @@ local proposal = number
 -- The first reader after a writer raises the number, and readers that overlap share it: one that
 -- stores its fence must reject the late writer, but not another reader (R19). A step of one is the
 -- same on all nodes, whichever reader comes first.
-if proposal > 0 and not (is_of_readers and held == READERS_TOKEN) then
+if proposal > 0 and not (is_of_readers and is_read) then
   local time = is_clock_off and now * 1000 or proposal
   if not is_of_readers then fence = fence > 0 and fence + 1 or time end
   -- The node may have come back with an older number. Racing readers agree on the whole second.
@@ -121,25 +148,27 @@ if proposal > 0 and not (is_of_readers and held == READERS_TOKEN) then
 end
 -- NX, because a repeated acquire must not replace the expiry that an extension has set.
 redis.call('ZADD', READERS, 'NX', now + TTL, TOKEN)
-remove(nonce)
-redis.call('ZREM', QUEUE, UNUSED .. string.sub(TOKEN, 1, CLIENT_DIGITS))
--- It brings in the readers that are ahead of all writers. Only the first does so while a writer
--- waits outside the queue, or there would be no end to them.
-local writer, readers = first_writer()
-local is_first = held ~= READERS_TOKEN
-for _, reader in ipairs((is_first or writer or not wanted()) and readers or {}) do
-  local channel = NOTIFY_CHANNEL .. string.sub(reader, 1, CLIENT_DIGITS)
-  remove(reader)
-  if readers[reader] or listens(channel) then
-    redis.call('ZADD', READERS, now + RESERVATION_MS, reader .. RESERVED)
-    if not readers[reader] then redis.pcall('PUBLISH', channel, reader) end
+if has_waiters then
+  remove(nonce)
+  redis.call('ZREM', QUEUE, UNUSED .. string.sub(TOKEN, 1, CLIENT_DIGITS))
+  -- It brings in the readers that are ahead of all writers. Only the first does so while a writer
+  -- waits outside the queue, or there would be no end to them.
+  local writer, readers = first_writer()
+  for _, reader in ipairs((not is_read or writer or not wanted()) and readers or {}) do
+    local channel = NOTIFY_CHANNEL .. string.sub(reader, 1, CLIENT_DIGITS)
+    remove(reader)
+    if readers[reader] or listens(channel) then
+      redis.call('ZADD', READERS, now + RESERVATION_MS, reader .. RESERVED)
+      if not readers[reader] then redis.pcall('PUBLISH', channel, reader) end
+    end
+  end
+  -- A writer that joined while another writer held the lock has not kept readers out yet.
+  if not is_read and writer and writer ~= true then
+    local deadline = redis.call('ZSCORE', QUEUE, DEADLINE .. writer)
+    keep_readers_out(deadline and math.min(deadline - DEADLINE_SCORE - now, PLACE_MS) or PLACE_MS)
   end
 end
--- A writer that joined while another writer held the lock has not kept readers out yet.
-if is_first and writer and writer ~= true then
-  local deadline = redis.call('ZSCORE', QUEUE, DEADLINE .. writer)
-  keep_readers_out(deadline and math.min(deadline - DEADLINE_SCORE - now, PLACE_MS) or PLACE_MS)
-end
-update_key(proposal > 0 and fence)
+local is_alone = not (is_read or has_waiters)
+update_key(proposal > 0 and fence, is_alone and now + TTL)
 local had_token = is_in
 --@include accept

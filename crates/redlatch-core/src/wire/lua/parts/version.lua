@@ -4,4 +4,4 @@
 --
 -- It shares no variable with the including file.
 
-local _ = 'f401d043'
+local _ = 'a07774de'
