@@ -17,6 +17,7 @@ EXAMPLES = ["examples/**/*.rs", "crates/*/examples/**/*.rs", "harness/*/examples
 PAGES = ["README.md", "docs/*.md", "crates/**/README.md", "examples/*/README.md", "harness/*.md"]
 FIRST_PAGES = ["crates/*/src/lib.rs", "harness/*/src/lib.rs", "harness/src/embedded/mod.rs"]
 SESSION = "crates/redlatch-core/src/session.rs"
+GUIDES = ["crates/redlatch-core/src/session/guide.md"]
 
 
 def only_shown(facts: list[str], tree: Path) -> list[str]:
@@ -64,7 +65,7 @@ def shown_code(tree: Path) -> Iterator[str]:
     """Yields the code of each example and each page."""
     for file in files(tree, EXAMPLES):
         yield re.sub(r"//.*", "", file.read_text())
-    for file in files(tree, PAGES):
+    for file in files(tree, PAGES + GUIDES):
         yield code_in(file.read_text())
     for file in files(tree, FIRST_PAGES):
         yield code_in(comments(file, "//!"))

@@ -237,17 +237,15 @@ impl Node {
     fn ask(&self, request: &Request) -> RedisResult<Vec<i64>> {
         // Wait up to four node timeouts. A late reply helps to clean up, but dead connections must
         // not block the workers for long.
-        let limit = request.timeout.saturating_mul(4);
+        let left = request.deadline.saturating_duration_since(now()).max(request.timeout);
+        let limit = request.timeout.saturating_mul(4).min(left);
 
         self.idle().retain(|it| now().saturating_duration_since(it.used_at) < MAX_IDLE);
         let idle = self.idle().pop();
         if let Some(connection) = idle {
-            match self.ask_on(connection, request, limit) {
-                // The server has closed the idle connection, for example in a restart. Retry below
-                // on a new connection.
-                Err(error) if error.is_connection_dropped() && !error.is_timeout() => {}
-                answer => return answer,
-            }
+            // Do not retry if the connection turns out to be closed: the node may have run the
+            // request. The endpoint knows which commands it can repeat.
+            return self.ask_on(connection, request, limit);
         }
 
         let info: redis::ConnectionInfo = self.url.parse()?;

@@ -8,7 +8,7 @@ const RULES: u32 = 22;
 
 #[test]
 fn every_rule_is_cited_in_the_source() {
-    // Skip `lib.rs`: its documentation lists all rules, which does not count as an implementation.
+    // Skip `lib.rs`: its documentation names rules, which does not count as an implementation.
     assert_eq!(uncited("src", &["lib.rs"]), []);
 }
 
@@ -19,10 +19,10 @@ fn every_rule_is_cited_by_a_test() {
 
 #[test]
 fn the_documentation_lists_every_rule_once() {
-    let docs = fs::read_to_string(root().join("src/lib.rs")).unwrap();
+    let docs = fs::read_to_string(root().join("../../docs/protocol.md")).unwrap();
     let listed: Vec<u32> = docs
         .lines()
-        .filter_map(|line| line.strip_prefix("//! | R")?.split_once(" |")?.0.parse().ok())
+        .filter_map(|line| line.strip_prefix("| R")?.split_once(" |")?.0.parse().ok())
         .collect();
     assert_eq!(listed, Vec::from_iter(1..=RULES));
 }

@@ -26,9 +26,10 @@ pub struct Request {
     pub node: usize,
     /// The name of the command, and its arguments. Do not log them: they contain the lock's token.
     pub args: Vec<Vec<u8>>,
-    /// How long the lock waits for this node. A later reply only helps to clean up.
+    /// How long the lock waits for this node. The endpoint enforces this, so do not time the
+    /// request out then: a later reply helps to clean up.
     pub timeout: Duration,
-    /// When to stop waiting even for a late reply. Time the request out then, and report an error.
+    /// When to stop waiting even for a late reply. Time the request out by then, with an error.
     pub deadline: Instant,
 }
 
