@@ -1,7 +1,7 @@
--- Takes a free key for a token, and raises its fence number.
+-- Takes a free key for a token, and raises its fence.
 --
 --@ LOCK          KEYS[1]
---@ FENCE         KEYS[2]  its fence number; any key if no fence is wanted
+--@ FENCE         KEYS[2]  its fence; any key if no fence is wanted
 --@ MARKER        KEYS[3]  with a restart guard
 --@ QUARANTINE    KEYS[4]  with a restart guard
 --@ TOKEN         ARGV[1]
@@ -10,7 +10,7 @@
 --@ PROPOSAL      ARGV[4]  the fence that the client proposes, in µs; 0 if it wants none
 --@ FENCE_EXPIRY  ARGV[5]  when to forget that number, in ms
 --@ MAX_TTL       ARGV[6]  the restart guard, in ms; 0 without one
---@ HINTS         ARGV[7]  if the client reads longer answers
+--@ HINTS         ARGV[7]  if the client reads longer replies
 --
 --@ IS_REPAIR     (FENCE_EXPIRY=='0')  the holder writes its key again (R22)
 --
@@ -24,7 +24,7 @@ local held, proposal = redis.call('GET', LOCK), tonumber(PROPOSAL)
 -- Adding 0 raises an error if the stored fence is not a number.
 local fence = tonumber(proposal > 0 and redis.call('GET', FENCE) or 0) + 0
 --@include now
--- Its own token is accepted: a client sends a command again if the answer was lost.
+-- Its own token is accepted: a client sends a command again if the reply was lost.
 if held and held ~= TOKEN then
   local left = redis.call('PTTL', LOCK)
   --@include is_taken

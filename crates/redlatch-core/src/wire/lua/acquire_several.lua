@@ -10,7 +10,7 @@
 --@ PROPOSAL      ARGV[4]  the fence that the client proposes, in µs; 0 if it wants none
 --@ FENCE_EXPIRY  ARGV[5]  when to forget that number, in ms
 --@ MAX_TTL       ARGV[6]  the restart guard, in ms; 0 without one
---@ HINTS         ARGV[7]  if the client reads longer answers
+--@ HINTS         ARGV[7]  if the client reads longer replies
 --
 --@ IS_REPAIR     (FENCE_EXPIRY=='0')  the holder writes its keys again (R22)
 

@@ -29,7 +29,7 @@
 --@ IS_GUARDED    103          g
 --
 -- Returns ACCEPTED, REJECTED or ALONE for each command. The fence of an accepted acquire is its
--- proposal, and a rejected one gets the whole answer of acquire.lua.
+-- proposal, and a rejected one gets the whole reply of acquire.lua.
 -- Without commands it returns the run_id of a standalone server, which shows where a proxy sends
 -- the given key.
 
@@ -53,8 +53,8 @@ local function is_let_in_by_guard()
   return may_vote[TTL]
 end
 
--- Answers an acquire that the batch has not accepted. Sent again, its rejection would come a round
--- trip late, perhaps after the other nodes have granted what its digest would prevent (R20).
+-- Replies to an acquire that the batch has not accepted. Sent again, its rejection would come a
+-- round trip late, perhaps after the other nodes have granted what its digest would prevent (R20).
 local function reject(fence)
   local held = try('GET', LOCK)
   if type(held) ~= 'string' or held == TOKEN or not (fence and clock()) then return ALONE end
@@ -68,7 +68,7 @@ local function acquire()
   local proposal, fence = tonumber(PROPOSAL), 0
   if proposal > 0 then
     fence = tonumber(try('GET', FENCE) or 0)
-    -- The answer has no room for a fence, so the proposal itself has to be above the stored number.
+    -- The reply has no room for a fence, so the proposal itself has to be above the stored number.
     -- Otherwise this node could give one number to two tokens (R15).
     if not (fence and fence < proposal and (now or clock())) then return reject(fence) end
     --@include is_clock_off

@@ -1,4 +1,4 @@
--- Lets a key that holds a token live longer.
+-- Extends the expiry of a key that holds a token.
 --
 --@ LOCK   KEYS[1]
 --@ TOKEN  ARGV[1]

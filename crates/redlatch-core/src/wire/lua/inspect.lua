@@ -1,7 +1,7 @@
 -- Reads who holds a key, and for how long still.
 --
 --@ LOCK   KEYS[1]
---@ FENCE  KEYS[2]  its fence number, if it can have one
+--@ FENCE  KEYS[2]  its fence, if it can have one
 --  1      ARGV[1]  the number of locks
 --
 -- Returns {its value or false, ms until it is free (-1: never), fence}.

@@ -1,7 +1,7 @@
 -- As inspect.lua, for several keys. Returns the value of the first key that is there.
 --
 --@ LOCK   KEYS[i]  for i from 1 to count
---@ FENCE  KEYS[count+i]  if they can have fence numbers
+--@ FENCE  KEYS[count+i]  if they can have fences
 --@ COUNT  ARGV[1]  the number of locks
 
 local count, holder, longest, fence = tonumber(COUNT), false, 0, 0

@@ -3,7 +3,7 @@
 --
 --@ SETTINGS  KEYS[1]
 --@ RANDOM    ARGV[1]  the same for all nodes of one round
---@ INDEX     ARGV[2]  this node's place in the client's list
+--@ INDEX     ARGV[2]  this node's index in the client's list
 --@ NEW_ID    ARGV[3]  an id for a node that has none, or '' to write nothing
 --
 -- To register a list, also:
@@ -13,7 +13,7 @@
 --@ COUNT     ARGV[7]  the number of nodes
 --@ BY_NAMES  ARGV[8]  1 if the ids come from this client's addresses
 --@ NAMES     ARGV[9]  a hash of those addresses
---  ids       ARGV[10] and on, of the nodes that have answered
+--  ids       ARGV[10] and on, of the nodes that have replied
 --
 --@ MAX_LISTS       16
 --@ MONTH_MS        2592000000  how long the settings are kept
@@ -42,7 +42,7 @@ if server and not string.find(server, '[^0]') then server = nil end
 local head = string.format('id=%s born=%d', field('id') or NEW_ID, field('born') or now)
 local new = not field('id') and head or old
 if not server then
-  -- A client that asks this server twice finds its own mark.
+  -- A client that queries this server twice finds its own mark.
   server = string.match(old, ' seen=(' .. RANDOM .. '%d+)') or RANDOM .. INDEX
   new = string.gsub(new, ' seen=%S*', '') .. ' seen=' .. server
 end

@@ -9,7 +9,7 @@
 local held, new = redis.call('GET', LOCK), TOKEN:sub(1, NONCE_DIGITS) .. DONE
 if held == TOKEN then
   redis.call('SET', LOCK, new, 'PX', TTL)
--- The mark is there if the answer to an earlier try was lost.
+-- The mark is there if the reply to an earlier try was lost.
 elseif held ~= new then
   return {REJECTED}
 end

@@ -1,5 +1,5 @@
--- Tells a poller where it stands. It asks one node at a time, so this writes nothing: the queues of
--- all nodes have to stay alike.
+-- Returns the standing of a poller. It polls one node at a time, so this writes nothing: the queues
+-- of all nodes have to stay alike.
 --
 --@ LOCK       KEYS[1]
 --@ QUEUE      KEYS[2]

@@ -4,14 +4,14 @@
 --@ LOCK         KEYS[1]
 --@ QUEUE        KEYS[2]  if the lock can have one
 --@ TOKEN        ARGV[1]
---@ WAIT         ARGV[2]  how it waits, for how many ms its place counts, '/', since when; or 1
+--@ WAIT         ARGV[2]  how it waits, for how many ms its position lasts, '/', since when; or 1
 --
 --@ IS_READER    false
 --@ READERS      KEYS[3]  never used
 --@ ROLE_SCORE   0
 --@ NOW          clock()
 --
--- Returns {ACCEPTED}: deleted, or queued if that was asked; or {REJECTED}. A poller gets the answer
+-- Returns {ACCEPTED}: deleted, or queued if it wanted to be; or {REJECTED}. A poller gets the reply
 -- of peek.lua.
 
 local held = redis.call('GET', LOCK)

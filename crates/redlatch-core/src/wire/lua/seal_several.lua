@@ -5,7 +5,7 @@
 --@ TOKEN      ARGV[1]
 --@ AT_LEAST   ARGV[2]  the fence to raise them to
 --@ COUNT      ARGV[3]  the number of locks
---@ RETENTION  ARGV[4]  how long fence numbers are kept, in ms
+--@ RETENTION  ARGV[4]  how long fences are kept, in ms
 
 local fence, count = tonumber(AT_LEAST), tonumber(COUNT)
 for i = 1, count do

@@ -1,7 +1,7 @@
 -- All commands of a reader (R19).
 --
 --@ LOCK        KEYS[1]
---@ FENCE       KEYS[2]  its fence number
+--@ FENCE       KEYS[2]  its fence
 --@ QUEUE       KEYS[3]
 --@ READERS     KEYS[4]  their tokens, by the ms at which they expire
 --@ MARKER      KEYS[5]  with a restart guard
@@ -10,9 +10,9 @@
 --@ TOKEN       ARGV[2]
 --@ TTL         ARGV[3]  in ms
 --@ NUMBER      ARGV[4]  the proposal or the fence to seal; 0 for none
---@ RETENTION   ARGV[5]  how long fence numbers are kept, in ms
+--@ RETENTION   ARGV[5]  how long fences are kept, in ms
 --@ MAX_TTL     ARGV[6]  the restart guard, in ms; 0 without one
---@ HINTS       ARGV[7]  if the client reads longer answers
+--@ HINTS       ARGV[7]  if the client reads longer replies
 --@ WAIT        ARGV[7]  in a release: as in release.lua
 --
 --@ IS_READER    true
@@ -52,7 +52,7 @@ local function update_key(fence, last)
       local expiry = math.max(math.floor(fence / 1000), last) + RETENTION
       redis.call('SET', FENCE, string.format('0%.0f', fence), 'PXAT', string.format('%.0f', expiry))
     end
-    -- Newer servers delete a key at once whose expiry is now.
+    -- Newer servers delete a key immediately if its expiry is now.
     redis.call('SET', LOCK, READERS_TOKEN, 'PXAT', string.format('%.0f', math.max(last, now + 1)))
     redis.call('PEXPIRE', READERS, string.format('%.0f', last - now + 1000))
   else
@@ -113,7 +113,7 @@ if COMMAND == 'seal' then
   return {ACCEPTED, fence}
 end
 if COMMAND == 'extend' then
-  -- GT, because an extension must never cut what an earlier answer has promised (R10).
+  -- GT, because an extension must never cut what an earlier reply has promised (R10).
   redis.call('ZADD', READERS, 'GT', now + TTL, TOKEN)
   -- If the node forgot their fence, the next reader would get a higher one.
   update_key(is_of_readers and fence)
@@ -122,7 +122,7 @@ end
 
 local has_waiters = has_queue()
 if has_waiters then sweep() end
--- A reader for which the key or a place among the readers is reserved comes in, whoever waits.
+-- A reader with a reservation, of the key or among the readers, is admitted even if a writer waits.
 if not is_in and held ~= reservation and not (is_read and redis.call('ZREM', READERS, reservation) > 0) then
   local left = held and redis.call('PTTL', LOCK) or has_waiters and wanted()
   local is_kept_out = false

@@ -1,5 +1,5 @@
--- Returns this node's wall clock in ms, or false if the user may not read it. The rights of the
--- plain dialect lack TIME, so a release asks only when a waiter's place depends on it.
+-- Returns this node's wall clock in ms, or false if the user may not read it. The permissions of
+-- the plain dialect lack TIME, so a release calls it only if a waiter's position depends on it.
 --
 --@sets  clock now
 

@@ -17,7 +17,7 @@ for _ = 1, MAX_STEPS do
   -- A poller stays first in the queue until its reservation ends, so that this can still move.
   if not (polls and set_deadline(waiter, RESERVATION_MS)) then
     -- A client that has not used its last reservation is stopped, and gets no further one. A user
-    -- without the rights for queues fails here, and so passes over all listeners.
+    -- without the permissions for queues fails here, and so passes over all listeners.
     is_due = polls or redis.pcall('ZADD', QUEUE, 'NX', 'inf', UNUSED .. client) == 1
     remove(waiter)
   end

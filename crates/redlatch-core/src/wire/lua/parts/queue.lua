@@ -1,5 +1,5 @@
 -- Functions that read a queue. Its members lie in bands of scores (see names.rs), so each of them
--- reads a bounded part, and needs no right but ZRANGE.
+-- reads a bounded part, and needs no permission but ZRANGE.
 --
 --@sets  first_writer lapsed range waiter_behind wanted
 
@@ -10,13 +10,13 @@ end
 -- For how many ms a waiting writer still keeps new readers out, if one does (R19).
 local function wanted()
   local score = range(WANTED_SCORE, POLLER_SCORE, '0', '1')[2]
-  -- In Lua 5.4 the difference is a float, which Dragonfly would answer as a string.
+  -- In Lua 5.4 the difference is a float, which Dragonfly would return as a string.
   local left = score and NOW and math.floor(score - WANTED_SCORE - NOW)
   -- A mark that lasts for longer was set before this node's clock was set back.
   return left and left >= 0 and left <= PLACE_MS and left
 end
 
--- The nonces of pollers whose places have lapsed, as a set.
+-- The nonces of pollers whose queue positions have expired, as a set.
 local function lapsed()
   local nonces = {}
   if range(DEADLINE_SCORE, LAST_SCORE, '0', '1')[1] and NOW then

@@ -12,7 +12,7 @@ local function sweep()
   for waiter in pairs(lapsed()) do remove(waiter) end
 end
 
--- Adds members. Returns false if the user lacks the rights for queues, which must not fail a
+-- Adds members. Returns false if the user lacks the permissions for queues, which must not fail a
 -- release.
 local function add(...)
   local is_added = type(redis.pcall('ZADD', QUEUE, ...)) == 'number'
@@ -25,7 +25,7 @@ local function keep_readers_out(ms)
   if NOW and ms > (wanted() or -1) then add(WANTED_SCORE + NOW + ms, WANTED) end
 end
 
--- Sets when the place of a poller lapses. Returns false if the waiter has no such place.
+-- Sets when the position of a poller expires. Returns false if the waiter has no such position.
 local function set_deadline(waiter, ms)
   return NOW and redis.pcall('ZADD', QUEUE, 'XX', 'CH', DEADLINE_SCORE + NOW + ms, DEADLINE .. waiter) == 1
 end

@@ -7,7 +7,7 @@ local gone = lapsed()
 -- A poller stays in the queue for a moment after its turn has come.
 if held then gone[string.sub(held, 1, NONCE_DIGITS)] = true end
 local pollers = range(POLLER_SCORE, POLLER_SCORE + since, '0', MAX_STEPS)
--- In Lua 5.4 a quotient is a float, which Dragonfly would answer as a string.
+-- In Lua 5.4 a quotient is a float, which Dragonfly would return as a string.
 local ahead, has_place = math.floor(#range('0', since, '0', MAX_STEPS) / 2), #pollers == 2 * MAX_STEPS
 for i = 1, #pollers, 2 do
   local poller = string.sub(pollers[i], 2)

@@ -1,5 +1,5 @@
 -- Deletes the key if `held` is this token or an earlier one with its `nonce`. Earlier attempts were
--- given up before this one began, and their releases may be lost; a later one may hold the lock
+-- abandoned before this one began, and their releases may be lost; a later one may hold the lock
 -- (R4).
 --
 --@reads held nonce
