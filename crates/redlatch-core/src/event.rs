@@ -82,13 +82,15 @@ pub enum Cause {
 /// Why a lease ended without a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Loss {
-    /// The lease was not extended in time, or its client was shut down.
+    /// The lease was not extended in time.
     Expired,
     /// A node rejected an extension, and fewer than a majority may still have the token: the keys
     /// were deleted, or another client has taken them.
     Rejected,
     /// The lock was held for as long as its [`Renewal`](crate::Renewal) allows.
     MaxHold,
+    /// The client was shut down while the lock was held.
+    Shutdown,
 }
 
 impl Loss {
@@ -96,9 +98,10 @@ impl Loss {
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::Expired => "it was not extended in time, or its client was shut down",
+            Self::Expired => "it was not extended in time",
             Self::Rejected => "most nodes do not have it any more",
             Self::MaxHold => "it reached the maximum time that it may be held",
+            Self::Shutdown => "its client was shut down",
         }
     }
 }

@@ -349,6 +349,7 @@ fn describe_event(event: &Event) -> String {
                 Loss::Expired => "expired",
                 Loss::Rejected => "rejected",
                 Loss::MaxHold => "max_hold",
+                Loss::Shutdown => "shutdown",
             };
             format!("lost {}: {loss}", lease_of(lease))
         }

@@ -224,6 +224,8 @@ mod on {
                 Event::Lost { loss: Loss::Expired, .. } => count(&client.lost, 0),
                 Event::Lost { loss: Loss::MaxHold, .. } => count(&client.lost, 1),
                 Event::Lost { loss: Loss::Rejected, .. } => count(&client.lost, 2),
+                // The engine dismisses a holder without an event of the session.
+                Event::Lost { loss: Loss::Shutdown, .. } => {}
                 // The cleanup after a failed acquire does not count as a release.
                 Event::Released(_) if !self.was_held => {}
                 Event::Released(Released::Confirmed) => count(&client.releases, 0),

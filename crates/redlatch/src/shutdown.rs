@@ -28,9 +28,9 @@ impl Redlatch {
     /// 1. Calls that wait for a lock, and all later ones, fail with
     ///    [`Error::Closed`](crate::Error::Closed) and begin no work.
     /// 2. Holders get up to 5 s to finish, to release their locks, and to mark their jobs as done.
-    /// 3. The remaining holders lose their locks, with [`Loss::Expired`](crate::Loss::Expired). The
-    ///    client then releases those locks, unless a thread is still inside the work of a call such
-    ///    as [`using`](Self::using). Such a lock is released when its work returns, or else
+    /// 3. The remaining holders lose their locks, with [`Loss::Shutdown`](crate::Loss::Shutdown).
+    ///    The client then releases those locks, unless a thread is still inside the work of a call
+    ///    such as [`using`](Self::using). Such a lock is released when its work returns, or else
     ///    expires.
     ///
     /// Async work that has lost its lock never resumes. For work that blocks its thread, this waits

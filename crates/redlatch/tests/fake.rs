@@ -110,7 +110,7 @@ async fn a_shutdown_leaves_the_keys_of_a_closure_that_blocks_before_it_returns_i
         std::future::ready(())
     });
 
-    assert_eq!(work.await.unwrap_err().loss(), Some(Loss::Expired));
+    assert_eq!(work.await.unwrap_err().loss(), Some(Loss::Shutdown));
     assert!(matches!(seen, Some(LockState::Held { .. })), "{seen:?}");
 }
 

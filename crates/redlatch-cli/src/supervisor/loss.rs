@@ -15,6 +15,7 @@ pub(super) fn loss_warning(guard: &Guard, loss: Loss, limits: Limits) -> String 
             "the lock could not be renewed and will be lost in {}; stopping the command",
             format_duration(time_left)
         ),
+        Loss::Shutdown => "redlatch is shutting down; stopping the command".to_owned(),
         Loss::Rejected => {
             "most nodes do not have the lock any more; stopping the command".to_owned()
         }
@@ -30,7 +31,7 @@ pub(super) fn loss_warning(guard: &Guard, loss: Loss, limits: Limits) -> String 
 pub(super) fn loss_failure(guard: &Guard, loss: Loss, limits: Limits) -> Failure {
     let lock = guard.resources();
     let message = match loss {
-        Loss::Expired | Loss::Rejected => {
+        Loss::Expired | Loss::Rejected | Loss::Shutdown => {
             format!("command stopped: its lock was lost ({lock}), because {}", loss.reason())
         }
         Loss::MaxHold => {

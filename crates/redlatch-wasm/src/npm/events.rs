@@ -40,7 +40,7 @@ pub(super) fn kind_of(
         },
         Event::Extended(_) => (EventKind::Extended, None),
         Event::AtRisk { lease, .. } => (EventKind::AtRisk, left(lease.valid_until)),
-        Event::Lost { loss: Loss::Expired, .. } => (EventKind::LostExpired, None),
+        Event::Lost { loss: Loss::Expired | Loss::Shutdown, .. } => (EventKind::LostExpired, None),
         Event::Lost { loss: Loss::Rejected, .. } => (EventKind::LostGone, None),
         Event::Lost { loss: Loss::MaxHold, .. } => (EventKind::LostMaxHold, None),
         Event::Released(_) if session.was_lost_before_release() => (EventKind::LostGone, None),

@@ -161,6 +161,7 @@ impl Checker {
             }
             // This loss is never too early: it follows from nodes reporting that the key is gone.
             Loss::Rejected => None,
+            Loss::Shutdown => Some("no client is shut down"),
         };
 
         if let Some(objection) = objection {

@@ -74,8 +74,8 @@ fn a_guard_is_lost_for_each_of_its_calls() {
     let [one, other] = ["a", "b"].map(|it| redlatch.acquire(it, options()).expect("a free lock"));
     assert_eq!(redlatch.shutdown_within(Duration::ZERO).len(), 2);
 
-    let loss = Some(one.wait_until_lost());
+    assert_eq!(one.wait_until_lost(), redlatch::Loss::Shutdown);
     for result in [one.extend(), one.release(), other.into_parts().map(drop)] {
-        assert_eq!(result.expect_err("it is lost").loss(), loss);
+        assert_eq!(result.expect_err("it is lost").loss(), Some(redlatch::Loss::Shutdown));
     }
 }
