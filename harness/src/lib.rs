@@ -59,14 +59,9 @@
 //! - A *baseline* is a file with the failures that a project accepts.
 //! - A *case* is the content of a run's report, and the *timeline* is the web page that shows it.
 
-#[cfg(feature = "bugs")]
-#[doc(hidden)]
-pub use redlatch_simulator::bugs;
 #[cfg(feature = "client")]
 pub use redlatch_simulator::client;
-#[doc(hidden)]
-pub use redlatch_simulator::judge;
-pub use redlatch_simulator::{check, history, model, plan, report, sim, system};
+pub use redlatch_simulator::{check, history, model, plan, report, sim};
 
 #[cfg(feature = "demo")]
 #[doc(hidden)]

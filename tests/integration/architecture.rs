@@ -315,7 +315,7 @@ fn no_file_names_a_path_outside_of_the_tree() {
 /// One cycle remains inside `sim`: between `world` and the files that split the methods of `World`
 /// by topic. `World` stores the types that those files define.
 const SIMULATOR: &str =
-    "clock dice plan invariant history judge check system client sim model report bugs";
+    "clock dice plan invariant history judge check system client sim model report bugs internal";
 /// The modules of the live harness, lowest layer first.
 const LIVE: &str = "file text secrets host process workspace pace node proxy network observe \
     finding adapter plan scale command_line record judge scenario cues workload inject traffic run \

@@ -26,7 +26,6 @@ const MAX_REACHABLE_READING: u64 = u64::MAX / 4;
 
 /// A clock that is piecewise linear in true time.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Clock {
     /// The time of the last jump or change of rate.
     since: TrueTime,

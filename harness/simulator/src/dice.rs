@@ -12,8 +12,7 @@ const DICE_SALT: u64 = 0x5EED_D1CE;
 const PART_BITS: u32 = 16;
 
 /// Mixes the bits of `word`, with the finaliser of SplitMix64.
-#[must_use]
-pub const fn mix(word: u64) -> u64 {
+pub(crate) const fn mix(word: u64) -> u64 {
     let word = (word ^ (word >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let word = (word ^ (word >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     word ^ (word >> 31)
@@ -24,22 +23,19 @@ pub const fn mix(word: u64) -> u64 {
 ///
 /// The result does not depend on earlier calls, so deleting a fault from a plan leaves the random
 /// choices for other events unchanged.
-#[must_use]
-pub const fn fate(seed: u64, stream: u64, index: u64) -> u64 {
+pub(crate) const fn fate(seed: u64, stream: u64, index: u64) -> u64 {
     let stream_seed = mix(seed ^ stream.wrapping_mul(GOLDEN));
     mix(stream_seed.wrapping_add(index.wrapping_mul(GOLDEN)))
 }
 
 /// Splits `fate` into four 16-bit parts, and scales the one at `index` to `0..limit`.
-#[must_use]
-pub const fn part(fate: u64, index: u32, limit: u64) -> u64 {
+pub(crate) const fn part(fate: u64, index: u32, limit: u64) -> u64 {
     let fraction = (fate >> (PART_BITS * index)) as u16;
     (fraction as u64 * limit) >> PART_BITS
 }
 
 /// Returns true with a probability of `permille` in 1,000, using the `index`-th part of `fate`.
-#[must_use]
-pub const fn happens(fate: u64, index: u32, permille: u16) -> bool {
+pub(crate) const fn happens(fate: u64, index: u32, permille: u16) -> bool {
     part(fate, index, 1_000) < permille as u64
 }
 

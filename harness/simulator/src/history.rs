@@ -5,7 +5,6 @@
 //! stable: equal plans give equal hashes on every machine and with any number of jobs.
 
 use std::fmt;
-use std::io::{self, Write};
 
 use redlatch_core::{Fence, Reply, Token};
 use serde::{Serialize, Serializer};
@@ -54,9 +53,7 @@ impl Serialize for TokenName {
 
 impl TokenName {
     /// Returns the nonce of an acquire. Its first bytes identify the client and the acquire.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn nonce(seed: u64, client: u8, acquire: u32) -> [u8; 16] {
+    pub(crate) const fn nonce(seed: u64, client: u8, acquire: u32) -> [u8; 16] {
         let random = fate(seed, NONCE_STREAM, pack(client as u64, acquire as u64));
 
         // One byte for the client, four for the acquire, and eleven random ones.
@@ -66,9 +63,8 @@ impl TokenName {
         [client, a0, a1, a2, a3, r0, r1, r2, r3, r4, r5, r6, r7, r8, r9, r10]
     }
 
-    /// Reads the name back from a token whose nonce comes from `TokenName::nonce`.
+    /// Reads the name from a token of a simulated run.
     #[must_use]
-    #[doc(hidden)]
     pub const fn of(token: &Token) -> Self {
         let [client, a0, a1, a2, a3, ..] = token.nonce();
         Self {
@@ -336,9 +332,7 @@ pub enum What {
 
 impl What {
     /// Returns the event's type in Jepsen's terms: `invoke`, `ok`, `fail` or `info`.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn phase(&self) -> &'static str {
+    const fn phase(&self) -> &'static str {
         match self {
             Self::Acquire { .. } | Self::Extend | Self::Release | Self::Sent { .. } => "invoke",
             Self::Granted { .. }
@@ -397,14 +391,12 @@ pub struct History {
 impl History {
     /// Creates a history that keeps its events.
     #[must_use]
-    #[doc(hidden)]
     pub const fn recording() -> Self {
         Self { recording: true, hash: 0, events: Vec::new() }
     }
 
     /// Adds an event to the hash, and stores it if the history is recording.
     #[inline(always)]
-    #[doc(hidden)]
     pub fn note(&mut self, time: TrueTime, process: Process, what: What) {
         self.hash = add_event(self.hash, time, process, &what);
         if self.recording {
@@ -414,23 +406,19 @@ impl History {
 
     /// Records initial state, such as a clock. It is stored with the events, but does not affect
     /// the hash.
-    #[doc(hidden)]
-    pub fn note_state(&mut self, time: TrueTime, process: Process, what: What) {
+    pub(crate) fn note_state(&mut self, time: TrueTime, process: Process, what: What) {
         if self.recording {
             self.events.push(Event { time, process, what });
         }
     }
 
     /// Returns `true` if events are recorded.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn is_recording(&self) -> bool {
+    pub(crate) const fn is_recording(&self) -> bool {
         self.recording
     }
 
     /// Returns the hash of all events so far, recorded or not.
     #[must_use]
-    #[doc(hidden)]
     pub const fn hash(&self) -> u64 {
         mix(self.hash)
     }
@@ -441,48 +429,29 @@ impl History {
         &self.events
     }
 
-    /// Writes one line of JSON per event.
-    ///
-    /// # Errors
-    /// If writing to `out` fails.
-    #[doc(hidden)]
-    pub fn write_json_lines(&self, out: &mut impl Write) -> io::Result<()> {
-        for (index, event) in self.events.iter().enumerate() {
-            serde_json::to_writer(&mut *out, &Line::new(index, event))?;
-            out.write_all(b"\n")?;
-        }
-        Ok(())
-    }
-
-    /// Returns the lines of [`History::write_json_lines`].
+    /// Returns one line of JSON for each event.
     #[must_use]
-    #[doc(hidden)]
     pub fn to_json_lines(&self) -> String {
-        let mut bytes = Vec::new();
-        match self.write_json_lines(&mut bytes) {
-            Ok(()) => String::from_utf8(bytes).unwrap_or_default(),
-            Err(_) => String::new(),
+        let mut lines = String::new();
+        for (index, &Event { time, process, what }) in self.events.iter().enumerate() {
+            let line = Line { index, time_ns: time, process, phase: what.phase(), what };
+            lines += &serde_json::to_string(&line).unwrap_or_default();
+            lines.push('\n');
         }
+        lines
     }
 }
 
 /// One event as a line of JSON.
 #[derive(Serialize)]
-struct Line<'a> {
+struct Line {
     index: usize,
     time_ns: TrueTime,
     process: Process,
     #[serde(rename = "type")]
     phase: &'static str,
     #[serde(flatten)]
-    what: &'a What,
-}
-
-impl<'a> Line<'a> {
-    const fn new(index: usize, event: &'a Event) -> Self {
-        let Event { time, process, ref what } = *event;
-        Line { index, time_ns: time, process, phase: what.phase(), what }
-    }
+    what: What,
 }
 
 /// Returns `hash` after one more event.

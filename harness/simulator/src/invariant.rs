@@ -22,6 +22,7 @@ macro_rules! invariants {
             Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
         )]
         #[serde(rename_all = "kebab-case")]
+        #[non_exhaustive]
         pub enum Invariant {
             $($(#[doc = $doc])+ $invariant,)+
         }
@@ -48,8 +49,7 @@ macro_rules! invariants {
 
             /// Returns the invariant's assumptions. Unique tokens, atomic nodes and a single list
             /// of nodes are always assumed, and are not listed.
-            #[must_use]
-            pub const fn needs(self) -> &'static [Assumption] {
+            const fn needs(self) -> &'static [Assumption] {
                 match self {
                     $(Self::$invariant => &[$(Assumption::$need),*],)+
                 }
@@ -58,8 +58,7 @@ macro_rules! invariants {
     };
 }
 
-// Do not add to this list: programs can match on the enum without a wildcard, so a new entry would
-// break them. The entries are in the order of their numbers: I1, I2 and so on.
+// The order gives the numbers I1, I2 and so on, so a new entry goes last.
 invariants! {
     /// I1: each client that believes that it holds the lock is backed, now, by a majority of nodes
     /// that no other client can lock: they have its token in the key, or may not vote.
@@ -137,10 +136,7 @@ invariants! {
 }
 
 /// An assumption of an invariant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[repr(u8)]
-#[doc(hidden)]
-pub enum Assumption {
+enum Assumption {
     /// A node keeps the keys that it acknowledged, or does not vote until they expire.
     Retain,
     /// Clocks drift no more than the lock allows for, and never jump in a direction that endangers
@@ -157,7 +153,6 @@ pub enum Assumption {
 impl Invariant {
     /// Returns `true` if the invariant's assumptions hold under `plan`.
     #[must_use]
-    #[doc(hidden)]
     pub fn holds_under(self, plan: &Plan) -> bool {
         self.needs().iter().all(|assumption| match assumption {
             Assumption::Retain => plan.profile == Profile::Synchronous,
@@ -185,16 +180,9 @@ impl Invariants {
     pub const NONE: Self = Self(0);
 
     /// Returns the subset whose assumptions hold under `plan`.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn under(self, plan: &Plan) -> Self {
-        let mut subset = self;
-        for invariant in Invariant::ALL {
-            if !invariant.holds_under(plan) {
-                subset = subset.without(invariant);
-            }
-        }
-        subset
+    pub(crate) fn under(self, plan: &Plan) -> Self {
+        let broken = Invariant::ALL.into_iter().filter(|invariant| !invariant.holds_under(plan));
+        broken.fold(self, Self::without)
     }
 
     /// Returns `true` if the set contains `invariant`.
@@ -211,7 +199,6 @@ impl Invariants {
 
     /// Returns the set with `invariant` removed.
     #[must_use]
-    #[doc(hidden)]
     pub const fn without(self, invariant: Invariant) -> Self {
         Self(self.0 & !Self::bit(invariant))
     }

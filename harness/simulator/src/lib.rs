@@ -7,7 +7,7 @@
 //! | `client` | the whole Rust client as a lock under test (feature `client`) |
 //! | [`plan`], [`history`], [`check`], [`report`] | faults, events, invariants and timelines |
 //!
-//! `redlatch-harness` re-exports all these modules, and adds real servers.
+//! To test your own lock, start at [`sim`]. `redlatch-harness` adds real servers, and a CLI.
 //!
 //! # Glossary
 //!
@@ -55,20 +55,22 @@
 //! - The *restart guard* puts a node that may have lost keys into *quarantine*, where it does not
 //!   vote until those keys would have expired.
 
-#[cfg(feature = "bugs")]
-#[doc(hidden)]
-pub mod bugs;
 pub mod check;
 #[cfg(feature = "client")]
 pub mod client;
-mod clock;
-mod dice;
 pub mod history;
-mod invariant;
-#[doc(hidden)]
-pub mod judge;
 pub mod model;
 pub mod plan;
 pub mod report;
 pub mod sim;
-pub mod system;
+
+#[doc(hidden)]
+pub mod internal;
+
+#[cfg(feature = "bugs")]
+mod bugs;
+mod clock;
+mod dice;
+mod invariant;
+mod judge;
+mod system;

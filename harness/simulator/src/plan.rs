@@ -13,29 +13,30 @@
 
 mod assume;
 mod draw;
-mod fault;
-mod shape;
+pub(crate) mod fault;
+pub(crate) mod json;
+pub(crate) mod shape;
 mod simpler;
 #[cfg(feature = "proptest")]
-mod strategy;
+pub(crate) mod strategy;
 
 use std::fmt;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 pub(crate) use assume::{CLOCK_ORDER_GAP_MS, FENCE_RETENTION_MS};
-pub use fault::{Direction, Effect, Fault, FaultKind, Keep, Target, Tier};
-pub use shape::{
-    Clocks, MAX_CLIENTS, MAX_NODES, MAX_RESOURCES, Network, Older, ResourceMode, Retries, Shape,
-    Sizes, Work,
-};
+use fault::Tier;
+pub use fault::{Direction, Fault, FaultKind, Keep, Target};
+use json::{check_version, from_hex, to_hex};
+use shape::MAX_FAULTS;
+pub use shape::{Clocks, Network, Older, ResourceMode, Retries, Shape, Work};
+pub(crate) use shape::{MAX_CLIENTS, MAX_NODES, MAX_RESOURCES, Sizes};
 pub(crate) use simpler::simpler;
 #[cfg(feature = "proptest")]
-pub use strategy::{PlanTree, Plans, Shrinker, plans};
+pub use strategy::{Plans, plans};
 
 /// The version of the JSON form.
-#[doc(hidden)]
-pub const VERSION: u32 = 1;
+const VERSION: u32 = 1;
 
 /// Determines which assumptions a plan's faults may break, and therefore which invariants are
 /// checked.
@@ -59,12 +60,10 @@ pub enum Profile {
 
 impl Profile {
     /// Every profile.
-    #[doc(hidden)]
     pub const ALL: [Self; 3] = [Self::Synchronous, Self::Lossy, Self::Asynchronous];
 
     /// Returns the profile's name, as in JSON.
     #[must_use]
-    #[doc(hidden)]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Synchronous => "synchronous",
@@ -96,7 +95,7 @@ impl std::str::FromStr for Profile {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// The version of the JSON format, which must be [`VERSION`].
+    /// The version of the JSON format, which must be 1.
     pub version: u32,
     /// The seed of every random choice; in JSON a hexadecimal string.
     #[serde(serialize_with = "to_hex", deserialize_with = "from_hex")]
@@ -121,44 +120,19 @@ impl Plan {
     /// clients, and network quality (swarm testing), so that unusual combinations occur often.
     #[must_use]
     pub fn draw(seed: u64, profile: Profile) -> Self {
-        Self::draw_sized(seed, profile, Sizes::DRAWN)
-    }
-
-    /// Draws a plan from `seed`, with the numbers of nodes and clients that `sizes` fixes.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn draw_sized(seed: u64, profile: Profile, sizes: Sizes) -> Self {
-        // `redraw` overwrites every field, so any plan will do as a start.
-        let mut plan = Self::calm(seed, profile);
-        plan.redraw(seed, profile, sizes);
-        plan
-    }
-
-    /// Replaces this plan with the one drawn from `seed`, reusing its allocation.
-    #[doc(hidden)]
-    pub fn redraw(&mut self, seed: u64, profile: Profile, sizes: Sizes) {
-        draw::draw(self, seed, profile, sizes);
-    }
-
-    /// Returns the plan as one line of JSON.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn to_json(&self) -> String {
-        serde_json::to_string(self).unwrap_or_default()
+        Sizes::DRAWN.draw(seed, profile)
     }
 
     /// Returns the plan as indented JSON.
     #[must_use]
-    #[doc(hidden)]
     pub fn to_json_pretty(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
 
-    /// Parses a plan that [`Plan::to_json`] wrote.
+    /// Parses a plan that [`Plan::to_json_pretty`] wrote.
     ///
     /// # Errors
     /// [`PlanError`] for another version, an unknown field, or an invalid plan.
-    #[doc(hidden)]
     pub fn from_json(json: &str) -> Result<Self, PlanError> {
         let invalid = |error: serde_json::Error| PlanError::new(error.to_string());
         let mut value: serde_json::Value = serde_json::from_str(json).map_err(invalid)?;
@@ -183,7 +157,6 @@ impl Plan {
     ///
     /// # Errors
     /// [`PlanError`] with the reason if the plan is invalid.
-    #[doc(hidden)]
     pub fn checked(&self) -> Result<(), PlanError> {
         self.shape.checked()?;
 
@@ -191,7 +164,7 @@ impl Plan {
         if faults > MAX_FAULTS {
             return Err(PlanError::new(format!("{faults} faults; at most {MAX_FAULTS}")));
         }
-        self.faults.iter().try_for_each(|fault| fault.kind.check(Tier::Simulator))?;
+        self.faults.iter().try_for_each(|fault| Tier::Simulator.check(fault.kind))?;
 
         assume::check(self)
     }
@@ -232,10 +205,6 @@ impl Plan {
     }
 }
 
-/// The maximum number of faults in a plan.
-#[doc(hidden)]
-pub const MAX_FAULTS: usize = 10_000;
-
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {:#x}, {}: {}", self.seed, self.profile, self.shape)?;
@@ -253,22 +222,8 @@ impl fmt::Display for Plan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanError(String);
 
-/// Checks that a plan of version `found` can be read by a program that reads version `reads`.
-///
-/// # Errors
-/// [`PlanError`] if the versions differ.
-#[doc(hidden)]
-pub fn check_version(found: u32, reads: u32) -> Result<(), PlanError> {
-    if found == reads {
-        return Ok(());
-    }
-    let text = format!("the plan has version {found}; this program reads version {reads}");
-    Err(PlanError::new(text))
-}
-
 impl PlanError {
     /// Creates an error with this text.
-    #[doc(hidden)]
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -281,37 +236,3 @@ impl fmt::Display for PlanError {
 }
 
 impl std::error::Error for PlanError {}
-
-/// Writes a seed as a hexadecimal string, for `serialize_with`.
-///
-/// # Errors
-/// If the serializer fails.
-#[doc(hidden)]
-pub fn to_hex<S: Serializer>(seed: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(&format_args!("{seed:#x}"))
-}
-
-/// Reads a seed with [`parse_seed`], for `deserialize_with`.
-///
-/// # Errors
-/// If the text is not a seed.
-#[doc(hidden)]
-pub fn from_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    parse_seed(&text).map_err(serde::de::Error::custom)
-}
-
-/// Parses a seed: decimal, or hexadecimal after `0x`.
-///
-/// # Errors
-/// [`PlanError`] if `text` is neither.
-#[doc(hidden)]
-pub fn parse_seed(text: &str) -> Result<u64, PlanError> {
-    let parsed = match text.strip_prefix("0x") {
-        Some(hex) => u64::from_str_radix(hex, 16),
-        None => text.parse(),
-    };
-    parsed.map_err(|_| {
-        PlanError::new(format!("{text:?} is not a seed: use a number such as 17 or 0x11"))
-    })
-}

@@ -22,8 +22,8 @@ use redlatch_node::{Nonce, Notify, WallMillis};
 use crate::history::Asked;
 use crate::plan::Plan;
 
-pub use session::{SessionClient, Sessions};
-pub use shared::{Shared, SharedCell};
+pub use session::Sessions;
+pub use shared::Shared;
 pub use shipped::{CoreClient, CoreRequest, Shipped};
 #[cfg(feature = "client")]
 pub(crate) use shipped::{asked, is_poll};
@@ -113,12 +113,10 @@ pub trait Request: Copy + Debug {
     }
     /// Returns `true` if this is a poll: a waiter that gets no notifications joins the queue, or
     /// queries whether it is its turn.
-    #[doc(hidden)]
     fn is_poll(&self) -> bool {
         false
     }
     /// Returns `true` if this acquire is a holder's repair of a node that has lost its key.
-    #[doc(hidden)]
     fn is_repair(&self) -> bool {
         false
     }
@@ -167,7 +165,6 @@ pub trait Client: Debug {
     }
     /// Lets the client manage its own queue position. It waits for notifications if `listens` is
     /// set, and polls otherwise.
-    #[doc(hidden)]
     fn set_waiting(&mut self, _listens: bool) {}
     /// Returns the nodes' replies that led to the latest event, if the client reports them.
     fn votes(&self) -> Option<Tally> {
@@ -270,7 +267,6 @@ pub trait Node: Copy + Debug + PartialEq {
     fn apply(&mut self, now: WallMillis, request: &Self::Request, notify: Notify<'_>) -> Reply;
     /// Adds the node's time and a poller's status in the queue to a request that has just run. The
     /// client gets the request back with the reply.
-    #[doc(hidden)]
     fn add_hints(&self, _now: WallMillis, _request: &mut Self::Request) {}
     /// Deletes the fence number if it has expired.
     fn expire_fence(&mut self, _now: WallMillis) {}

@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use redlatch_core::{Config, Instant, Lease};
 use redlatch_simulator::check::Invariants;
 use redlatch_simulator::client::{Bug, Native};
+use redlatch_simulator::internal::Campaign;
 use redlatch_simulator::plan::{Fault, FaultKind, Keep, Plan, Profile, Retries, Target};
-use redlatch_simulator::sim::{Campaign, check, replay};
-use redlatch_simulator::system::{Client, Environment, Input, Outbox, System};
+use redlatch_simulator::sim::{Client, Environment, Input, Outbox, System, check, replay};
 
 use crate::seed::{first_seed, seeds};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use redlatch_core::{
     Command, CommandId, Config, Event, Instant, Lock, Op, Quorum, Renewal, Reply, Ttl,
 };
-use redlatch_simulator::sim::{Schedule, dice::Dice};
+use redlatch_simulator::internal::{Dice, Schedule};
 
 use crate::seed::seeds;
 

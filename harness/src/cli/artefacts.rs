@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use redlatch_harness::check::Violation;
-use redlatch_harness::model::{STEP, Story};
-use redlatch_harness::report::{self, Axis, Case, CaseResult, Files, Outcome, Shape, Suite};
+use redlatch_harness::model::Story;
+use redlatch_harness::report::{Axis, Case, Shape};
+use redlatch_simulator::internal::{CaseResult, Files, Outcome, STEP, Suite, junit, write_case};
 
 use super::{Error, Verdict, commit, write};
 
@@ -46,7 +47,7 @@ impl OutputPaths {
     /// Writes the JUnit report, if `--junit` is set.
     pub(crate) fn write_junit(&self, name: &str, outcomes: Vec<Outcome>) -> Result<(), Error> {
         let Some(path) = &self.junit else { return Ok(()) };
-        write(path, &report::junit(&Suite { name: name.to_owned(), outcomes }))
+        write(path, &junit(&Suite { name: name.to_owned(), outcomes }))
     }
 
     /// Writes the artefacts of `case` into the folder `name`, and prints their location.
@@ -61,7 +62,7 @@ impl OutputPaths {
         // If the case has no Git commit, fill in the current commit.
         let case = Case { commit: case.commit.clone().or_else(commit), ..case.clone() };
         let folder = self.folder(name);
-        let files = report::write(&folder, &case)
+        let files = write_case(&folder, &case)
             .map_err(|error| format!("cannot write {}: {error}", folder.display()))?;
         Ok(files)
     }

@@ -5,13 +5,13 @@
 
 use std::time::Instant;
 
-use redlatch_harness::bugs::{
-    BUGS, Evidence, Finding, Place as Checker, PlantedBug, Report, Row, Verdict as Detection,
-    run_one,
-};
 use redlatch_harness::live::count;
 use redlatch_harness::model::Budget;
-use redlatch_harness::report::{Case, CaseResult};
+use redlatch_harness::report::Case;
+use redlatch_simulator::internal::CaseResult;
+use redlatch_simulator::internal::bugs::{
+    BUGS, Entry, Evidence, Finding, Place as Checker, Report, Row, Verdict as Detection, run_one,
+};
 
 use super::artefacts::{self, OutputPaths};
 use super::{Error, Verdict, heading, spinner};
@@ -57,19 +57,19 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 }
 
 /// Returns the bugs with these ids, or all bugs if there is no id.
-fn select(ids: &[String]) -> Result<Vec<&'static PlantedBug>, Error> {
+fn select(ids: &[String]) -> Result<Vec<&'static Entry>, Error> {
     let is_known = |id: &str| BUGS.iter().any(|bug| bug.id.eq_ignore_ascii_case(id));
     if let Some(id) = ids.iter().find(|id| !is_known(id)) {
         let known: Vec<&str> = BUGS.iter().map(|bug| bug.id).collect();
         return Err(format!("there is no bug {id:?}; there are {}", known.join(", ")).into());
     }
 
-    let is_named = |bug: &PlantedBug| ids.iter().any(|id| id.eq_ignore_ascii_case(bug.id));
+    let is_named = |bug: &Entry| ids.iter().any(|id| id.eq_ignore_ascii_case(bug.id));
     Ok(BUGS.iter().filter(|bug| ids.is_empty() || is_named(bug)).collect())
 }
 
 /// Returns the command that tests this bug again.
-fn replay_command(bug: &PlantedBug) -> String {
+fn replay_command(bug: &Entry) -> String {
     format!("redlatch-harness bugs {} --stories", bug.id)
 }
 
@@ -86,7 +86,7 @@ fn judge(row: &Row) -> CaseResult {
 }
 
 /// Builds the report that shows how a bug was found.
-fn build_case(bug: &PlantedBug, finding: &Finding) -> Case {
+fn build_case(bug: &Entry, finding: &Finding) -> Case {
     let replay = replay_command(bug);
     let case = match &finding.evidence {
         Evidence::Story(story) => {

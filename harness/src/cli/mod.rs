@@ -50,7 +50,7 @@ use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use redlatch_harness::live::command_line::{CommandLine, quote};
 use redlatch_harness::live::file::read_text;
-use redlatch_harness::report::CaseResult;
+use redlatch_simulator::internal::CaseResult;
 
 /// The time between two frames of a spinner.
 const SPINNER_TICK: Duration = Duration::from_millis(100);

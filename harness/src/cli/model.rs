@@ -6,8 +6,10 @@
 use std::num::NonZeroUsize;
 
 use redlatch_harness::model::{self, Bounds, Budget};
-use redlatch_harness::report::CaseResult;
-use redlatch_harness::system::{Shared, Shipped};
+use redlatch_harness::sim::Shipped;
+use redlatch_simulator::internal::{
+    CaseResult, Shared, every_commit, explore_shipped, nightly, with_readers,
+};
 
 use super::artefacts::{self, OutputPaths};
 use super::{Error, Verdict, heading, spinner};
@@ -40,11 +42,11 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let models = if args.nightly {
-        model::nightly()
+        nightly()
     } else if args.shared {
-        model::with_readers()
+        with_readers()
     } else {
-        model::every_commit()
+        every_commit()
     };
     let models = select(&models, args.only.as_deref());
     say!("{}", heading(&format!("{} models", models.len())));
@@ -101,7 +103,7 @@ fn explore(args: &Args, bounds: &Bounds) -> Result<model::Outcome, Error> {
     let outcome = if args.shared {
         model::explore(&Shared::new(Shipped), bounds, &budget)?
     } else {
-        model::explore_shipped(bounds, &budget)?
+        explore_shipped(bounds, &budget)?
     };
     spinner.finish_and_clear();
     Ok(outcome)

@@ -17,8 +17,9 @@ use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::rehearsal::command as rehearsal;
 use redlatch_harness::live::rehearsal::command::{Rehearsed, Task};
 use redlatch_harness::live::scenario::Scenario;
-use redlatch_harness::plan::{FaultKind, parse_seed};
-use redlatch_harness::report::{Case, CaseResult};
+use redlatch_harness::plan::FaultKind;
+use redlatch_harness::report::Case;
+use redlatch_simulator::internal::{CaseResult, parse_seed};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::baseline::{COMMAND_FAILS, COMMAND_HANGS, TWO_HOLDERS};

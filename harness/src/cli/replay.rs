@@ -10,10 +10,10 @@ use clap::Parser;
 use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
 use redlatch_harness::live::plan::{check_kind, check_target};
-use redlatch_harness::plan::{FaultKind, Plan, Profile, Target, parse_seed};
+use redlatch_harness::plan::{FaultKind, Plan, Profile, Target};
 use redlatch_harness::report::Case;
-use redlatch_harness::sim::{Counterexample, Sessions as StateMachine, replay};
-use redlatch_harness::system::Shared;
+use redlatch_harness::sim::{Counterexample, replay};
+use redlatch_simulator::internal::{Sessions as StateMachine, Shared, parse_seed};
 
 use super::artefacts::OutputPaths;
 use super::sim::{SizesArg, Subject, SystemKind};
@@ -45,7 +45,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     match (&args.folder, args.seed) {
         (Some(folder), _) => run_folder(args, folder),
         (None, Some(seed)) => {
-            let plan = Plan::draw_sized(seed, args.profile, args.sizes.sizes()?);
+            let plan = args.sizes.sizes()?.draw(seed, args.profile);
             let command = args.subject.seed_replay_command(seed, args.profile, args.sizes);
             run_plan(args, args.subject, &plan, &command)
         }

@@ -10,7 +10,8 @@ mod summary;
 use std::path::PathBuf;
 
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::report::{Case, CaseResult};
+use redlatch_harness::report::Case;
+use redlatch_simulator::internal::CaseResult;
 
 use self::excerpt::gist;
 pub(crate) use self::reporter::Reporter;

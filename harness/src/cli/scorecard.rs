@@ -21,8 +21,8 @@ use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::{
     Cell, Column, MIN_SEEN, Scorecard, WRITE_REJECTED, from_json, html, json, markdown_with,
 };
-use redlatch_harness::plan::{FaultKind, parse_seed};
-use redlatch_harness::report;
+use redlatch_harness::plan::FaultKind;
+use redlatch_simulator::internal::{parse_seed, write_case};
 
 use super::adapter::{self, AdapterFolder};
 use super::artefacts::slug;
@@ -474,7 +474,7 @@ impl<'a> Table<'a> {
         let cell = &mut column.cells[position.row];
         cell.replay = replay_command(self.args, nodes, &run.plan, run.scale, &column.adapter);
 
-        match report::write(&folder, &run.case(cell.replay.clone())) {
+        match write_case(&folder, &run.case(cell.replay.clone())) {
             Ok(files) => cell.timeline = Some(files.html.display().to_string()),
             Err(error) => {
                 let message = format!("cannot write {}: {error}", folder.display());

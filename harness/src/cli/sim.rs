@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
-use redlatch_harness::plan::{Plan, Profile, Sizes, parse_seed};
-use redlatch_harness::report::{Case, CaseResult};
-use redlatch_harness::sim::{
-    Campaign, Failure, Report, Sessions as StateMachine, System, Verdict as CampaignVerdict, check,
+use redlatch_harness::plan::Profile;
+use redlatch_harness::report::Case;
+use redlatch_harness::sim::{Failure, System, check};
+use redlatch_simulator::internal::{
+    Campaign, CaseResult, Report, Sessions as StateMachine, Shared, Sizes,
+    Verdict as CampaignVerdict, parse_seed,
 };
-use redlatch_harness::system::Shared;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::artefacts::{self, OutputPaths};
@@ -289,7 +290,7 @@ fn report_failure<S: System>(
 ) -> Result<CaseResult, Error> {
     let profile = report.profile;
     let (seed, violation) = report.failures.first().ok_or("no seed failed")?;
-    let plan = Plan::draw_sized(*seed, profile, args.sizes.sizes()?);
+    let plan = args.sizes.sizes()?.draw(*seed, profile);
     let seed_replay = args.subject.seed_replay_command(*seed, profile, args.sizes);
 
     // Run the seed again to get a counterexample, which the campaign does not keep.

@@ -20,8 +20,7 @@ use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Sizes};
 use redlatch_harness::live::stress::{Stress, stress};
 use redlatch_harness::plan::Profile;
-use redlatch_harness::report;
-use redlatch_harness::sim::Campaign;
+use redlatch_simulator::internal::{Campaign, write_case};
 
 use super::adapter::{self, AdapterFolder};
 use super::stress::clients_command;
@@ -311,7 +310,7 @@ impl Totals {
 
         let folder = PathBuf::from("target/redlatch-harness").join(live::folder_name(run));
         // Ignore a write error: a missing timeline must not end hours of testing.
-        drop(report::write(&folder, &case));
+        drop(write_case(&folder, &case));
         self.record_failure(found.to_string(), case.replay);
     }
 

@@ -9,7 +9,7 @@ use redlatch_harness::live::count;
 use redlatch_harness::live::stress::{
     Outcome, Stress, StressBug, clients as client_process, stress_on,
 };
-use redlatch_harness::plan::parse_seed;
+use redlatch_simulator::internal::parse_seed;
 
 use super::nodes::Nodes;
 use super::{Error, Verdict, heading, progress, random_seed};

@@ -23,13 +23,13 @@ use std::time::{Duration, Instant};
 
 use crate::check::Invariant;
 use crate::embedded::{Cluster, Node};
-use crate::judge::Broken;
 use crate::plan::{Direction, FaultKind, Keep, Target};
 use crate::report::{Case, timeline_html};
 use fastrand::Rng;
 use redlatch::{Options, Redlatch};
 use redlatch_core::Op;
 use redlatch_node::{Command, Node as NodeData, Notify, Value, WallMillis};
+use redlatch_simulator::internal::judge::Broken;
 use tokio::time::sleep;
 
 use recorder::Recorder;

@@ -16,11 +16,13 @@ use std::time::Instant;
 use crate::check::{Invariant, Violation};
 use crate::embedded::{Cluster, Snapshot};
 use crate::history::{History, Process, TokenName, What};
-use crate::judge::{Access, Broken as BrokenInvariant, Lock as Judge, Resource, Tolerance};
 use crate::plan::{FaultKind, Target};
 use crate::report::{Case, Fault, Shape};
 use redlatch::LeaseView;
 use redlatch_core::Token;
+use redlatch_simulator::internal::judge::{
+    Access, Broken as BrokenInvariant, Lock as Judge, Resource, Tolerance,
+};
 
 use super::{Args, CLIENTS, COMMAND, LOCK, MIN_GRANTS, NODES, TTL};
 

@@ -8,10 +8,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use redlatch_node::{Command, Notified, Notify, Value, WallMillis};
+use redlatch_simulator::internal::Clock;
 use tokio::sync::mpsc;
 
 use crate::plan::Keep;
-use crate::sim::clock::Clock;
 
 pub(super) const NANOS_PER_MILLI: u64 = 1_000_000;
 const NANOS_PER_MICRO: u64 = 1_000;

@@ -11,10 +11,11 @@ mod simulated;
 use std::fmt;
 use std::time::Duration;
 
+use redlatch_simulator::internal::{Tier, check_version, from_hex, to_hex};
 use serde::{Deserialize, Serialize};
 
 use super::count;
-use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, to_hex};
+use crate::plan::{FaultKind, PlanError, Target};
 
 /// The version of the JSON form.
 #[doc(hidden)]
@@ -153,7 +154,7 @@ impl Plan {
             return Err(PlanError::new("the plan has no nodes, clients or resources"));
         }
         for fault in &plan.faults {
-            fault.kind.check(Tier::Live)?;
+            Tier::Live.check(fault.kind)?;
             check_target(fault.target, nodes, clients)?;
             check_kind(fault.kind, fault.target)?;
         }

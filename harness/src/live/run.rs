@@ -36,7 +36,7 @@ use super::scale::Scale;
 use super::scenario::{RANDOM, SCENARIOS, Scenario};
 use super::show_progress;
 use crate::report::Case;
-use crate::system::System;
+use crate::sim::System;
 
 /// The pause between two checks of a condition that a run waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

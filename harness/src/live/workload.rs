@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use redlatch_simulator::internal::judge::Resource;
 use tokio::sync::{mpsc, oneshot};
 
 use self::control::{Lifecycle, LongHolds, OutageStart};
@@ -25,7 +26,6 @@ use super::plan::Plan;
 use super::record::{Recorder, client_of};
 use super::scale::Scale;
 use crate::history::What;
-use crate::judge::Resource;
 
 /// A worker's seed is the plan's seed times this number, plus an offset for the client. The
 /// multiplication gives the workers of consecutive plan seeds different seeds.

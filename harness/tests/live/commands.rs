@@ -121,7 +121,7 @@ fn a_replay_does_not_pass_if_a_fault_cannot_affect_its_target() {
     ] {
         let mut plan = calm.clone();
         plan.faults.push(Fault { at_us: 0, for_us: 1_000, target, kind });
-        fs::write(folder.path().join("plan.json"), plan.to_json()).expect("a file");
+        fs::write(folder.path().join("plan.json"), plan.to_json_pretty()).expect("a file");
 
         let output = run(folder.path(), &format!("replay {}", folder.path().display()));
         assert_eq!(output.status.code(), Some(2), "{}{}", text(&output), error(&output));

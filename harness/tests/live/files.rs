@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use redlatch_harness::plan::{MAX_FAULTS, Plan, Profile};
+use redlatch_harness::plan::{Plan, Profile};
+use redlatch_simulator::internal::MAX_FAULTS;
 use tempfile::TempDir;
 
 use crate::command::{assert_status, harness, text};
@@ -54,7 +55,7 @@ fn the_largest_plan_is_read_even_if_white_space_fills_it_to_the_limit() {
     let mut plans = (0..).map(|seed| Plan::draw(seed, Profile::Synchronous));
     let mut plan = plans.find(|plan| !plan.faults.is_empty()).unwrap();
     plan.faults = plan.faults.iter().cycle().take(MAX_FAULTS).cloned().collect();
-    let json = plan.to_json().replace('\n', "\r\n");
+    let json = plan.to_json_pretty().replace('\n', "\r\n");
 
     let folder = TempDir::new().unwrap();
     let path = folder.path().join("plan.json");

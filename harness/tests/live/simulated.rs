@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use redlatch_harness::bugs::{LockBug, NodeBug, Planted};
 use redlatch_harness::check::Invariant;
 use redlatch_harness::live::adapter::Ability::{self, Cleanup, Extend, Fence, Guard, LostEvent};
 use redlatch_harness::live::judge::Problem;
@@ -12,7 +11,9 @@ use redlatch_harness::live::run::{simulate, simulate_at};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{Breaks, Pace, SCENARIOS, Scenario, Sizes};
 use redlatch_harness::plan::FaultKind;
-use redlatch_harness::sim::{Sessions, check};
+use redlatch_harness::sim::check;
+use redlatch_simulator::internal::Sessions;
+use redlatch_simulator::internal::bugs::{LockBug, NodeBug, Planted};
 
 use crate::seed::seeds;
 

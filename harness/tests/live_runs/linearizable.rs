@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use redlatch_harness::bugs::{NodeBug, Planted};
 use redlatch_harness::check::Invariants;
 use redlatch_harness::history::{Event, History, Process, What};
 use redlatch_harness::live::judge::PIPE;
@@ -18,8 +17,8 @@ use redlatch_harness::live::run::{Setup, run_at};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::Scenario;
 use redlatch_harness::plan::{Plan, Profile};
-use redlatch_harness::sim::{Shipped, replay};
-use redlatch_harness::system::System;
+use redlatch_harness::sim::{Shipped, System, replay};
+use redlatch_simulator::internal::bugs::{NodeBug, Planted};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 use crate::alone;

@@ -10,9 +10,10 @@ use std::cell::RefCell;
 
 use redlatch_simulator::check::Invariants;
 use redlatch_simulator::history::{Event, History, What};
+use redlatch_simulator::internal::{Sessions, World, timeline_json};
 use redlatch_simulator::plan::{Fault, Network, Plan, PlanError, Profile, Retries, Shape, Work};
-use redlatch_simulator::report::{Case, timeline_json};
-use redlatch_simulator::sim::{Sessions, System, World};
+use redlatch_simulator::report::Case;
+use redlatch_simulator::sim::System;
 
 use naive::Naive;
 

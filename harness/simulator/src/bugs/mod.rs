@@ -31,21 +31,22 @@ use redlatch_core::Config;
 
 pub use lock::LockBug;
 pub use node::NodeBug;
-pub use planted_lock::PlantedLock;
-pub use planted_node::PlantedNode;
-pub use registry::{Place, PlantedBug, Seen};
+use planted_lock::PlantedLock;
+use planted_node::PlantedNode;
+pub use registry::{Entry, Place, Seen};
 pub use results::{Evidence, Finding, Report, Row, Verdict};
 pub use runner::run_one;
 
-use self::registry::Entry;
 use crate::system::{CoreRequest, Environment, System};
 
 /// The first letters of the bug ids, in the order in which [`BUGS`] lists them.
 const AREAS: &str = "MLQSWPX";
 
 /// All planted bugs: M01, M02 and so on, then L, Q, S, W, P and X.
-pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
-    let mut bugs: Vec<_> = entries().map(Entry::to_public).collect();
+pub static BUGS: LazyLock<Vec<Entry>> = LazyLock::new(|| {
+    let tables =
+        [lock::BUGS, node::BUGS, session::BUGS, shared::BUGS, repair::BUGS, environment::BUGS];
+    let mut bugs = tables.concat();
 
     // An id such as `M21b` sorts by its area, and then by its number without the suffix.
     bugs.sort_by_key(|bug| {
@@ -55,13 +56,6 @@ pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
     });
     bugs
 });
-
-/// Returns the rows of all tables of bugs.
-fn entries() -> impl Iterator<Item = Entry> {
-    let tables =
-        [lock::BUGS, node::BUGS, session::BUGS, shared::BUGS, repair::BUGS, environment::BUGS];
-    tables.into_iter().flatten().copied()
-}
 
 /// The shipped lock and nodes with a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

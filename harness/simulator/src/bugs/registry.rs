@@ -12,16 +12,14 @@ use crate::system::Environment;
 use crate::system::session::SessionBug;
 use crate::system::shared::SharedBug;
 
-/// A bug, and how the harness finds it.
+/// A row in a table of bugs: a bug, and how the harness finds it.
 #[derive(Clone, Copy, Debug)]
-pub struct PlantedBug {
+pub struct Entry {
     /// The id, such as `M01`. The [module](super) explains the letters.
     pub id: &'static str,
     /// A description in one line.
     pub description: &'static str,
-    /// The system that has the bug; [`Planted::NONE`] for a bug in sessions, in reader-writer
-    /// locks, in repairs or in the bounds of a model, which [`Planted`] cannot express.
-    pub system: Planted,
+    pub(super) system: FaultySystem,
     /// The invariant that finds the bug.
     pub found_by: Invariant,
     /// Whether other invariants may find the bug too.
@@ -60,23 +58,8 @@ impl Place {
     }
 }
 
-/// A row in a table of bugs.
-///
-/// It differs from [`PlantedBug`] only in `system`, which can also be a session, a reader-writer
-/// lock or a repair. It is a separate type, because changing the type of the public field
-/// `PlantedBug::system` would be a breaking change.
-#[derive(Clone, Copy)]
-pub(super) struct Entry {
-    pub(super) id: &'static str,
-    description: &'static str,
-    pub(super) system: FaultySystem,
-    pub(super) found_by: Invariant,
-    seen: Seen,
-    pub(super) place: Place,
-}
-
 /// The system that has a bug.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum FaultySystem {
     /// An exclusive lock, its nodes and their environment.
     Exclusive(Planted),
@@ -87,19 +70,6 @@ pub(super) enum FaultySystem {
     /// A bug in the repair of a renewed lock, and the model that supplies the nodes and the
     /// holder's opponent, if any: a rival, or an operator who revokes the lock.
     Repair(RepairModel, RepairBug),
-}
-
-impl Entry {
-    pub(super) const fn to_public(self) -> PlantedBug {
-        let Self { id, description, found_by, seen, place, .. } = self;
-        let system = match self.system {
-            FaultySystem::Exclusive(system) => system,
-            FaultySystem::Shared(_) | FaultySystem::Session(_) | FaultySystem::Repair(..) => {
-                Planted::NONE
-            }
-        };
-        PlantedBug { id, description, system, found_by, seen, place }
-    }
 }
 
 /// Starts building an entry. Its system is correct until one of the `in_` methods plants a bug.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use super::{BUGS, PlantedBug};
+use super::{BUGS, Entry};
 use crate::check::Invariant;
 use crate::model::Story;
 use crate::sim::Counterexample;
@@ -60,7 +60,7 @@ pub enum Evidence {
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The bug.
-    pub bug: &'static PlantedBug,
+    pub bug: &'static Entry,
     /// The result of the search in which the expected invariant must find the bug.
     pub verdict: Verdict,
     /// The result of a second search, with all other invariants; `None` unless they are expected to
@@ -81,7 +81,7 @@ impl Row {
 
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let PlantedBug { id, description, found_by, place, .. } = self.bug;
+        let Entry { id, description, found_by, place, .. } = self.bug;
         write!(f, "{id:5}{description:62}{:9}", place.tier())?;
 
         match &self.verdict {

@@ -8,11 +8,12 @@ use std::num::NonZeroUsize;
 use std::time::Instant;
 
 use super::registry::{Entry, FaultySystem, Place, Seen};
-use super::{BUGS, Evidence, Finding, Row, Verdict, entries};
+use super::{BUGS, Evidence, Finding, Row, Verdict};
 use crate::check::Invariants;
 use crate::model::{Bounds, BoundsError, Budget, Outcome, explore};
-use crate::plan::{Plan, Profile};
-use crate::sim::{Campaign, Failure, check_only};
+use crate::plan::Plan;
+use crate::sim::campaign::Campaign;
+use crate::sim::{Failure, check_only};
 use crate::system::{Sessions, Shared, Shipped, System};
 
 /// The value of `Campaign::jobs` that lets the campaign choose its number of threads.
@@ -21,15 +22,12 @@ const AUTOMATIC_JOBS: usize = 0;
 /// Searches for the planted bug with this id. Returns `None` if the id is unknown.
 #[must_use]
 pub fn run_one(id: &str, budget: Budget) -> Option<Row> {
-    // Look the bug up twice. `Row` refers to the public `PlantedBug`, but the search needs the
-    // `Entry`, which can describe every kind of system.
     let bug = BUGS.iter().find(|bug| bug.id == id)?;
-    let entry = entries().find(|entry| entry.id == id)?;
 
-    let verdict = search(&entry, Scope::ExpectedInvariant, budget);
+    let verdict = search(bug, Scope::ExpectedInvariant, budget);
 
     let must_others_miss_it = bug.seen == Seen::Once;
-    let others = must_others_miss_it.then(|| search(&entry, Scope::OtherInvariants, budget));
+    let others = must_others_miss_it.then(|| search(bug, Scope::OtherInvariants, budget));
     Some(Row { bug, verdict, others })
 }
 
@@ -60,7 +58,7 @@ fn search(bug: &Entry, scope: Scope, budget: Budget) -> Verdict {
             };
             let jobs = budget.threads.map_or(AUTOMATIC_JOBS, NonZeroUsize::get);
             let campaign = Campaign { checked: invariants, jobs, ..Campaign::new(profile, seeds) };
-            search_in_simulator(bug.system, &campaign, profile)
+            search_in_simulator(bug.system, &campaign)
         }
     }
 }
@@ -82,14 +80,14 @@ fn search_in_model(system: FaultySystem, bounds: &Bounds, budget: Budget) -> Ver
     }
 }
 
-fn search_in_simulator(system: FaultySystem, campaign: &Campaign, profile: Profile) -> Verdict {
+fn search_in_simulator(system: FaultySystem, campaign: &Campaign) -> Verdict {
     match system {
-        FaultySystem::Exclusive(system) => simulate(&system, campaign, profile),
+        FaultySystem::Exclusive(system) => simulate(&system, campaign),
         FaultySystem::Shared(bug) => {
             let system = Shared { clients: Sessions::default(), bug: Some(bug) };
-            simulate(&system, campaign, profile)
+            simulate(&system, campaign)
         }
-        FaultySystem::Session(bug) => simulate(&Sessions { bug }, campaign, profile),
+        FaultySystem::Session(bug) => simulate(&Sessions { bug }, campaign),
         FaultySystem::Repair(..) => {
             Verdict::Unknown { why: "only the model checker has this bug".to_owned() }
         }
@@ -122,7 +120,7 @@ fn judge_search(result: Result<Outcome, BoundsError>) -> Verdict {
 }
 
 /// Runs the campaign's seeds, and shrinks the plan of the first failing seed.
-fn simulate(system: &(impl System + Sync), campaign: &Campaign, profile: Profile) -> Verdict {
+fn simulate(system: &(impl System + Sync), campaign: &Campaign) -> Verdict {
     let started = Instant::now();
     let report = campaign.run(system, |_| {});
     let Some((seed, _)) = report.failures.first() else {
@@ -131,7 +129,7 @@ fn simulate(system: &(impl System + Sync), campaign: &Campaign, profile: Profile
 
     // A campaign keeps no histories, so run the seed again.
     let invariants = campaign.checked;
-    let plan = Plan::draw(*seed, profile);
+    let plan = Plan::draw(*seed, campaign.profile);
     let Err(Failure::Violated(found)) = check_only(&plan, system, invariants) else {
         let why = format!("seed {seed:#x} fails only sometimes: the simulator is broken");
         return Verdict::Unknown { why };

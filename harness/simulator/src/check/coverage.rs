@@ -12,6 +12,7 @@ macro_rules! situations {
     ($($(#[doc = $doc:literal])+ $situation:ident $name:literal,)+) => {
         /// A situation that some runs must reach for a campaign to be meaningful.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        #[non_exhaustive]
         pub enum Situation {
             $($(#[doc = $doc])+ $situation,)+
         }
@@ -105,9 +106,7 @@ situations! {
 
 impl Situation {
     /// Returns `true` if a campaign of `profile` must reach this situation in at least one run.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn is_required(self, profile: Profile) -> bool {
+    pub(crate) const fn is_required(self, profile: Profile) -> bool {
         match (self, profile) {
             // In this profile, a node votes as soon as it has restarted.
             (Self::Quarantined, Profile::Lossy) => false,
@@ -132,12 +131,8 @@ pub struct Coverage(u32);
 const _: () = assert!(Situation::ALL.len() <= u32::BITS as usize, "each situation needs a bit");
 
 impl Coverage {
-    /// No situation.
-    #[doc(hidden)]
-    pub const NONE: Self = Self(0);
-
     /// Adds `situation`.
-    pub const fn insert(&mut self, situation: Situation) {
+    pub(crate) const fn insert(&mut self, situation: Situation) {
         self.0 |= 1 << situation as u8;
     }
 
@@ -149,7 +144,6 @@ impl Coverage {
 
     /// Returns the situations that are in `self` or in `other`.
     #[must_use]
-    #[doc(hidden)]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }

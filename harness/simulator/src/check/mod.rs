@@ -23,7 +23,7 @@ mod deadline;
 mod explanation;
 mod fences;
 mod limits;
-mod observe;
+pub(crate) mod observe;
 mod operation;
 mod promises;
 
@@ -31,7 +31,7 @@ use std::fmt;
 
 use redlatch_core::{NodeSet, Token};
 
-pub use crate::invariant::{Assumption, Invariant, Invariants};
+pub use crate::invariant::{Invariant, Invariants};
 pub use coverage::{Coverage, Situation};
 
 use crate::clock::TrueTime;
@@ -44,29 +44,8 @@ pub(crate) use explanation::Sighting;
 pub(crate) use fences::Accessed;
 use fences::{AcceptedFence, FenceGuarantee};
 use limits::Limits;
-pub(crate) use observe::{Answer, Handled};
+pub(crate) use observe::{Answer, Handled, Nodes};
 use operation::Operation;
-
-/// The checker's view of the nodes.
-pub trait Nodes {
-    /// Returns the number of nodes.
-    fn count(&self) -> usize;
-    /// Returns the token in the node's key of `resource` at time `at`, assuming that no command
-    /// runs until then; `None` if there is no key.
-    fn owner(&self, node: usize, resource: usize, at: TrueTime) -> Option<Token>;
-    /// Returns `true` if the node has `token` at time `at`, as the key's owner or as one of its
-    /// readers.
-    fn has(&self, node: usize, resource: usize, at: TrueTime, token: &Token) -> bool {
-        self.owner(node, resource, at) == Some(*token)
-    }
-    /// Returns `true` if the node is barred from voting at time `at`, assuming that nothing else
-    /// changes until then.
-    fn is_withheld(&self, node: usize, at: TrueTime) -> bool;
-    /// Returns the node's wall clock, in milliseconds.
-    fn wall(&self, node: usize, at: TrueTime) -> u64;
-    /// Returns the node's fence number for `resource`, or 0 if there is none.
-    fn fence(&self, node: usize, resource: usize) -> u64;
-}
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,8 +109,7 @@ impl ClientView {
 
 /// Checks the invariants of one run, and records its coverage.
 #[derive(Debug)]
-#[doc(hidden)]
-pub struct Checker {
+pub(crate) struct Checker {
     checked: Invariants,
     /// The accesses on which resources check fences.
     resource_mode: ResourceMode,

@@ -12,9 +12,30 @@ use redlatch_core::{Lease, NodeId, NodeSet, Token};
 
 use crate::check::attempt::Backoff;
 use crate::check::operation::Operation;
-use crate::check::{Checker, Nodes, Situation};
+use crate::check::{Checker, Situation};
 use crate::clock::TrueTime;
 use crate::history::{Answered, Asked, TokenName};
+
+/// The checker's view of the nodes.
+pub trait Nodes {
+    /// Returns the number of nodes.
+    fn count(&self) -> usize;
+    /// Returns the token in the node's key of `resource` at time `at`, assuming that no command
+    /// runs until then; `None` if there is no key.
+    fn owner(&self, node: usize, resource: usize, at: TrueTime) -> Option<Token>;
+    /// Returns `true` if the node has `token` at time `at`, as the key's owner or as one of its
+    /// readers.
+    fn has(&self, node: usize, resource: usize, at: TrueTime, token: &Token) -> bool {
+        self.owner(node, resource, at) == Some(*token)
+    }
+    /// Returns `true` if the node is barred from voting at time `at`, assuming that nothing else
+    /// changes until then.
+    fn is_withheld(&self, node: usize, at: TrueTime) -> bool;
+    /// Returns the node's wall clock, in milliseconds.
+    fn wall(&self, node: usize, at: TrueTime) -> u64;
+    /// Returns the node's fence number for `resource`, or 0 if there is none.
+    fn fence(&self, node: usize, resource: usize) -> u64;
+}
 
 /// A node's reply, and what it replies to.
 #[derive(Clone, Copy, Debug)]

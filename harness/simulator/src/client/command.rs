@@ -25,7 +25,6 @@ const NO_TTL: i64 = -1;
 
 /// A Redis command of the client, as it travels to a simulated node and back with the reply.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Command {
     /// The number of the connection on which the client has sent the command.
     pub(super) connection: u32,

@@ -305,21 +305,18 @@ impl Pipeline {
 /// bytes instead.
 #[derive(Default)]
 pub(super) struct AnswerBugs {
-    /// Whether each acquire gets the RESP bytes that were meant for the previous acquire.
-    swaps_acquires: bool,
+    bug: Option<Bug>,
     latest_acquire_answer: Option<Vec<u8>>,
-    /// Whether each command in a batch gets the RESP value that was meant for the previous command.
-    pub(super) shifts_batches: bool,
 }
 
 impl AnswerBugs {
     pub(super) fn new(bug: Option<Bug>) -> Self {
-        Self { swaps_acquires: bug == Some(Bug::SwappedAnswers), ..Self::default() }
+        Self { bug, latest_acquire_answer: None }
     }
 
     /// Returns the RESP bytes that the client gets for `op`. `answer` holds the correct bytes.
     fn distort_answer(&mut self, op: &Op, answer: Vec<u8>) -> Vec<u8> {
-        if self.swaps_acquires && matches!(op, Op::Acquire { .. }) {
+        if self.bug == Some(Bug::SwappedAnswers) && matches!(op, Op::Acquire { .. }) {
             let previous = self.latest_acquire_answer.replace(answer.clone());
             return previous.unwrap_or(answer);
         }
@@ -327,7 +324,7 @@ impl AnswerBugs {
     }
 
     fn distort_batch(&self, answers: &mut [Value]) {
-        if self.shifts_batches {
+        if self.bug == Some(Bug::ShiftedBatches) {
             answers.rotate_right(1);
         }
     }

@@ -29,7 +29,6 @@ use crate::clock::MICROSECOND;
 use crate::system::{Client, Input, Outbox};
 
 /// A process with a client and an application that uses it.
-#[doc(hidden)]
 pub struct NativeClient {
     machine: Machine,
     /// The latest time that the simulator has passed in. It never decreases, so the client reads a
@@ -39,7 +38,7 @@ pub struct NativeClient {
     wall_ahead_us: u64,
     /// `None` only while `input` or `drop` has taken the process out, to use it on the machine.
     process: Option<Process>,
-    pub(super) servers: Servers,
+    servers: Servers,
     /// The application's lease after the latest input.
     lease: Option<Lease>,
     /// Whether the simulator's latest reply reached the client.

@@ -32,14 +32,15 @@ use std::borrow::Cow;
 
 use redlatch_core::Config;
 
-pub use self::command::Command;
-pub use self::driver::NativeClient;
-pub use self::node::NativeNode;
+use self::command::Command;
+use self::driver::NativeClient;
+use self::node::NativeNode;
 use crate::plan::Plan;
 use crate::system::{Environment, System};
 
 /// A planted bug in the Rust client, which the harness must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Bug {
     /// A lock is not released if its caller drops the future that would return it.
     ForgottenRelease,
@@ -47,12 +48,14 @@ pub enum Bug {
     LateRenewal,
     /// Each acquire command gets the reply to the previous one.
     SwappedAnswers,
+    /// Each command in a batch gets the reply to the previous one.
+    ShiftedBatches,
 }
 
 impl Bug {
     /// Every bug.
-    #[doc(hidden)]
-    pub const ALL: [Self; 3] = [Self::ForgottenRelease, Self::LateRenewal, Self::SwappedAnswers];
+    pub const ALL: [Self; 4] =
+        [Self::ForgottenRelease, Self::LateRenewal, Self::SwappedAnswers, Self::ShiftedBatches];
 }
 
 /// The client for Rust, and the model of its nodes.
@@ -87,35 +90,5 @@ impl System for Native {
         plan.shape.queues = true;
         plan.shape.network.duplicate_permille = 0;
         Cow::Owned(plan)
-    }
-}
-
-/// The client with a planted bug in its batches. This is a separate type, because adding a variant
-/// to the public enum [`Bug`] would be a breaking change.
-#[cfg(test)]
-pub(crate) struct ShiftedBatches;
-
-#[cfg(test)]
-impl System for ShiftedBatches {
-    type Request = Command;
-    type Client = NativeClient;
-    type Node = NativeNode;
-
-    fn client(&self, config: &Config) -> NativeClient {
-        let mut client = Native::default().client(config);
-        client.servers.bugs.shifts_batches = true;
-        client
-    }
-
-    fn node(&self) -> NativeNode {
-        NativeNode::default()
-    }
-
-    fn environment(&self) -> Environment {
-        Native::default().environment()
-    }
-
-    fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
-        Native::default().adapt(plan)
     }
 }

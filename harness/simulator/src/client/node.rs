@@ -11,7 +11,6 @@ use crate::system::Node;
 
 /// One node's data for one resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[doc(hidden)]
 pub struct NativeNode(Cell);
 
 impl Node for NativeNode {

@@ -23,7 +23,7 @@ const NONCE_DIGITS: usize = 32;
 pub(super) struct Servers {
     /// How many nodes are a majority.
     majority: usize,
-    pub(super) bugs: AnswerBugs,
+    bugs: AnswerBugs,
     connections: Vec<Connection>,
     /// How many connections have been opened.
     opened_count: u32,

@@ -12,15 +12,12 @@ use redlatch_core::{Config, ConfigError, Drift, Quorum, QuorumError, Retry, Ttl,
 use crate::check::{Invariant, Situation};
 
 /// The maximum number of nodes in a model.
-#[doc(hidden)]
-pub const MAX_NODES: usize = 5;
+pub(crate) const MAX_NODES: usize = 5;
 /// The maximum number of clients in a model.
-#[doc(hidden)]
-pub const MAX_CLIENTS: usize = 3;
+pub(crate) const MAX_CLIENTS: usize = 3;
 
 /// The value of `Bounds::quarantine_ticks` for a quarantine that never ends.
-#[doc(hidden)]
-pub const FOR_GOOD: u8 = u8::MAX;
+pub(crate) const FOR_GOOD: u8 = u8::MAX;
 /// The maximum number of grants whose fences a model remembers.
 pub(crate) const MAX_GRANTS: usize = 6;
 
@@ -34,9 +31,9 @@ pub(crate) const MARGIN_MS: u64 = 2;
 /// The size of a model. The search tries every order of the steps that these bounds allow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// The number of nodes, 1 to [`MAX_NODES`].
+    /// The number of nodes, 1 to 5.
     pub nodes: usize,
-    /// The number of clients, 1 to [`MAX_CLIENTS`].
+    /// The number of clients, 1 to 3.
     pub clients: usize,
     /// How often each client may call `acquire`.
     pub acquires: [u8; MAX_CLIENTS],
@@ -56,7 +53,7 @@ pub struct Bounds {
     /// The data that survives a crash.
     pub keep: Keep,
     /// For how many ticks a node does not vote after a crash. The protocol needs `validity_ticks`;
-    /// [`FOR_GOOD`] means forever. An untimed model ignores this, and has no quarantine.
+    /// `u8::MAX` means forever. An untimed model ignores this, and has no quarantine.
     pub quarantine_ticks: u8,
     /// How many requests may be delivered twice.
     pub requests_twice: u8,
@@ -76,7 +73,7 @@ pub struct Bounds {
     /// The state-space reductions to use. They do not change the verdict on Redlatch's lock, but
     /// some are unsound for planted bugs.
     pub reductions: Reductions,
-    /// The invariants to check: a subset of [`MODELLED`].
+    /// The invariants to check. A model can check I1 to I5 and I9 to I11.
     pub invariants: Vec<Invariant>,
 }
 
@@ -134,21 +131,17 @@ pub struct Reductions {
 
 impl Reductions {
     /// All reductions. Redlatch's lock is explored with these.
-    #[doc(hidden)]
     pub const ALL: Self = Self { nodes: true, clients: true, lazy: true, retire: true, dead: true };
     /// No reductions.
-    #[doc(hidden)]
     pub const NONE: Self =
         Self { nodes: false, clients: false, lazy: false, retire: false, dead: false };
     /// The reductions that are sound for any lock and any node.
-    #[doc(hidden)]
     pub const CAUTIOUS: Self = Self { lazy: true, ..Self::NONE };
 }
 
 /// The invariants that the model can check. Only the simulator checks the remaining invariants,
 /// which concern the lock's clock, its events, or the resource.
-#[doc(hidden)]
-pub const MODELLED: [Invariant; 8] = [
+const MODELLED: [Invariant; 8] = [
     Invariant::Witness,
     Invariant::Mutex,
     Invariant::FenceUnique,
@@ -167,12 +160,13 @@ const FENCES: [Invariant; 2] = [Invariant::FenceUnique, Invariant::FenceOrder];
 
 /// The error for invalid bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum BoundsError {
     /// Too many or too few nodes or clients, or too many calls.
     Size,
     /// The validity or the number of attempts is zero, or a proposal is invalid.
     Empty,
-    /// The model cannot check this invariant, because it is not in [`MODELLED`].
+    /// The model cannot check this invariant.
     Invariant(Invariant),
     /// The core rejected the configuration.
     Config(ConfigError),
@@ -247,7 +241,6 @@ impl Bounds {
     /// Creates an untimed model that checks fences, whatever clocks do. Each client has one
     /// attempt.
     #[must_use]
-    #[doc(hidden)]
     pub fn fencing(nodes: usize, clients: usize) -> Self {
         Self {
             time: Time::Untimed,
@@ -259,8 +252,7 @@ impl Bounds {
     }
 
     /// Returns the number of nodes that form a majority.
-    #[must_use]
-    pub const fn majority(&self) -> usize {
+    pub(crate) const fn majority(&self) -> usize {
         self.nodes / 2 + 1
     }
 
@@ -323,7 +315,6 @@ impl Bounds {
 
     /// Describes the bounds in a few words, for a line of a report.
     #[must_use]
-    #[doc(hidden)]
     pub fn name(&self) -> String {
         let mut parts = vec![format!("N{} K{}", self.nodes, self.clients)];
 
@@ -373,6 +364,5 @@ impl Bounds {
 
 impl Fences {
     /// All nodes start without a fence number and all clients propose 1, so fences count up from 1.
-    #[doc(hidden)]
     pub const COUNTED: Self = Self { proposals: [1; MAX_CLIENTS], initial: [0; MAX_NODES] };
 }

@@ -41,6 +41,7 @@ impl Default for Budget {
 /// The outcome of a search: its size, its coverage, and the violation that it found, if any.
 #[derive(Clone, Debug)]
 #[must_use]
+#[non_exhaustive]
 pub struct Outcome {
     /// A short description of the model's bounds.
     pub name: String,
@@ -72,7 +73,6 @@ pub struct Outcome {
 impl Outcome {
     /// Returns the number of transitions per second and thread.
     #[must_use]
-    #[doc(hidden)]
     pub fn rate(&self) -> u64 {
         let millis = u64::try_from(self.elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
         self.transitions * 1_000 / millis / self.threads.max(1) as u64
@@ -115,7 +115,6 @@ impl std::fmt::Display for Outcome {
 ///
 /// # Errors
 /// [`BoundsError`] if the bounds are invalid.
-#[doc(hidden)]
 pub fn explore_shipped(bounds: &Bounds, budget: &Budget) -> Result<Outcome, BoundsError> {
     explore(&Shipped, bounds, budget)
 }
@@ -171,7 +170,7 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
     }
 
     let covered = workers.iter().map(|worker| worker.cache.coverage);
-    let coverage = covered.fold(Coverage::NONE, Coverage::union);
+    let coverage = covered.fold(Coverage::default(), Coverage::union);
     let missing = bounds.expected_situations().filter(|situation| !coverage.contains(*situation));
     let violation = violating_step.map(|violating_step| {
         story::build(&space, &visited.path(violating_step.from), &violating_step)

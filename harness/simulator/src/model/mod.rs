@@ -38,7 +38,7 @@
 //!
 //! ```
 //! use redlatch_simulator::model::{Bounds, Budget, explore};
-//! use redlatch_simulator::system::Shipped;
+//! use redlatch_simulator::sim::Shipped;
 //!
 //! let outcome = explore(&Shipped, &Bounds::exclusion(3, 1), &Budget::default())?;
 //! assert!(outcome.complete && outcome.violation.is_none(), "{outcome}");
@@ -48,24 +48,21 @@
 mod bounds;
 mod client;
 mod dissect;
-mod explore;
+pub(crate) mod explore;
 mod interner;
 mod node;
-mod presets;
-mod repair;
+pub(crate) mod presets;
+pub(crate) mod repair;
 mod space;
-mod story;
+pub(crate) mod story;
 mod visited;
 
-pub use bounds::{
-    Bounds, BoundsError, FOR_GOOD, Fences, Keep, MAX_CLIENTS, MAX_NODES, MODELLED, Reductions, Time,
-};
-pub use explore::{Budget, Outcome, explore, explore_shipped};
-pub use presets::{every_commit, nightly, with_readers};
+#[cfg(feature = "bugs")]
+pub(crate) use bounds::FOR_GOOD;
+pub use bounds::{Bounds, BoundsError, Fences, Keep, Reductions, Time};
+pub use explore::{Budget, Outcome, explore};
 #[cfg(feature = "bugs")]
 pub(crate) use presets::{only_readers, poller_and_reader, reader_and_writer};
 #[cfg(feature = "bugs")]
-pub(crate) use repair::RepairBug;
-#[doc(hidden)]
-pub use repair::RepairModel;
-pub use story::{STEP, Story};
+pub(crate) use repair::{RepairBug, RepairModel};
+pub use story::Story;

@@ -9,7 +9,6 @@ use crate::check::Invariant;
 
 /// Returns models that together take less than a minute on two cores.
 #[must_use]
-#[doc(hidden)]
 pub fn every_commit() -> Vec<Bounds> {
     let exclusion = || Bounds::exclusion(3, 2);
     let fencing = || Bounds::fencing(3, 2);
@@ -50,7 +49,6 @@ pub fn every_commit() -> Vec<Bounds> {
 ///
 /// Fences on five nodes are omitted, because that model has more than 110 million states.
 #[must_use]
-#[doc(hidden)]
 pub fn nightly() -> Vec<Bounds> {
     let mut models = every_commit();
     models.extend([
@@ -61,10 +59,9 @@ pub fn nightly() -> Vec<Bounds> {
     models
 }
 
-/// Returns models for [`Shared`](crate::system::Shared), in which the first client writes and the
+/// Returns models for `Shared`, in which the first client writes and the
 /// other clients read.
 #[must_use]
-#[doc(hidden)]
 pub fn with_readers() -> Vec<Bounds> {
     let without_fence_checks = |bounds| Bounds {
         invariants: vec![Invariant::Witness, Invariant::Mutex],

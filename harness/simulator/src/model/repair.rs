@@ -49,7 +49,6 @@ const STANDBY: u8 = 2;
 const CLIENT_NAMES: [u8; MAX_CLIENTS] = [0, 1, 2];
 
 /// A model of renewal and repair.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairModel {
     /// The holder is alone, and one extension or its reply may be late.

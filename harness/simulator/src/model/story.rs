@@ -19,7 +19,6 @@ use crate::history::{Answered, Asked, History, Process, TokenName, What, answer_
 use crate::system::{ModelClient, ModelNode, Request as _};
 
 /// The time between two steps in the history of a [`Story`].
-#[doc(hidden)]
 pub const STEP: TrueTime = 1_000_000;
 
 /// A placeholder for an unknown end time, later than any story. An event has to say when its key,
@@ -41,7 +40,7 @@ pub struct Story {
     pub end: String,
     /// The steps, one sentence each.
     pub steps: Vec<String>,
-    /// The steps as events; step k is at k times [`STEP`].
+    /// The steps as events, one millisecond apart.
     pub history: History,
 }
 

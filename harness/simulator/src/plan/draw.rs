@@ -63,13 +63,11 @@ const KINDS: &[Kind] = &[
     Kind::Refuse,
 ];
 
-/// Overwrites `plan` with the plan of this seed.
-pub(super) fn draw(plan: &mut Plan, seed: u64, profile: Profile, sizes: Sizes) {
+/// Returns the plan of this seed.
+pub(super) fn draw(seed: u64, profile: Profile, sizes: Sizes) -> Plan {
     let dice = &mut Dice::new(seed ^ profile as u64);
-    plan.version = VERSION;
-    plan.seed = seed;
-    plan.profile = profile;
-    plan.shape = draw_shape(dice, profile, sizes);
+    let shape = draw_shape(dice, profile, sizes);
+    let mut plan = Plan { version: VERSION, seed, profile, shape, faults: Vec::new() };
 
     // Use a second generator, seeded with the inverted seed, so that these draws do not change the
     // sequence of `dice`.
@@ -79,8 +77,8 @@ pub(super) fn draw(plan: &mut Plan, seed: u64, profile: Profile, sizes: Sizes) {
         plan.shape.older = Some(draw_older_release(feature_dice, &plan.shape));
     }
 
-    plan.faults.clear();
-    add_faults(dice, plan);
+    add_faults(dice, &mut plan);
+    plan
 }
 
 /// Adds faults of only a few kinds, so that rare combinations occur often (swarm testing).

@@ -1,7 +1,6 @@
 //! Faults: what can go wrong, and which tier can inject it.
 //!
-//! All tiers share these descriptions, and each has its own code to inject them. `CONTRIBUTING.md`
-//! says how to make a new scenario from them.
+//! All tiers share these descriptions, and each has its own code to inject them.
 
 use std::fmt;
 
@@ -42,7 +41,6 @@ pub enum Target {
 impl Target {
     /// Returns whether the fault targets this node itself.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_node(self, node: usize) -> bool {
         match self {
             Self::Node(target) => usize::from(target) == node,
@@ -53,7 +51,6 @@ impl Target {
 
     /// Returns whether the fault targets this client itself.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_client(self, client: usize) -> bool {
         match self {
             Self::Client(target) => usize::from(target) == client,
@@ -64,7 +61,6 @@ impl Target {
 
     /// Returns whether the fault affects the link between `client` and `node`.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_link(self, client: usize, node: usize) -> bool {
         match self {
             Self::Link(from, to) => usize::from(from) == client && usize::from(to) == node,
@@ -78,6 +74,7 @@ impl Target {
 /// The kind of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum FaultKind {
     /// The process crashes, and restarts when the fault ends. A client loses all its state.
     Crash {
@@ -202,6 +199,25 @@ pub enum Tier {
     Live,
 }
 
+impl Tier {
+    /// Checks that this tier can inject a fault of `kind`.
+    ///
+    /// # Errors
+    /// [`PlanError`] if it cannot.
+    pub fn check(self, kind: FaultKind) -> Result<(), PlanError> {
+        if kind.tiers().contains(&self) {
+            return Ok(());
+        }
+
+        let tier = match self {
+            Self::Simulator => "the simulator",
+            Self::Embedded => "an embedded node",
+            Self::Live => "the live harness",
+        };
+        Err(PlanError::new(format!("{tier} cannot inject this fault: {kind}")))
+    }
+}
+
 /// The effect of a fault on its target while it lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
@@ -240,9 +256,7 @@ pub enum Direction {
 
 impl FaultKind {
     /// Returns the tiers that can inject this fault.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn tiers(&self) -> &'static [Tier] {
+    const fn tiers(&self) -> &'static [Tier] {
         use Tier::{Embedded, Live, Simulator};
         match self {
             Self::Crash { .. }
@@ -275,7 +289,6 @@ impl FaultKind {
 
     /// Returns the fault's name, without any numbers.
     #[must_use]
-    #[doc(hidden)]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Crash { keep: Keep::All } => "crash",
@@ -312,27 +325,8 @@ impl FaultKind {
         }
     }
 
-    /// Checks that `tier` can inject this fault.
-    ///
-    /// # Errors
-    /// [`PlanError`] if `tier` does not support the fault.
-    pub fn check(&self, tier: Tier) -> Result<(), PlanError> {
-        if self.tiers().contains(&tier) {
-            return Ok(());
-        }
-
-        let tier = match tier {
-            Tier::Simulator => "the simulator",
-            Tier::Embedded => "an embedded node",
-            Tier::Live => "the live harness",
-        };
-        Err(PlanError::new(format!("{tier} cannot inject this fault: {self}")))
-    }
-
     /// Returns the fault's effect on its target.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn effect(&self) -> Effect {
+    pub(crate) const fn effect(&self) -> Effect {
         if matches!(self, Self::Pause | Self::Suspend) {
             Effect::Stops
         } else if matches!(self, Self::Jump { .. } | Self::Evict | Self::Flush) {
@@ -344,14 +338,12 @@ impl FaultKind {
 
     /// Returns whether the fault is instantaneous, so that its duration is ignored.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_instant(&self) -> bool {
         self.effect() == Effect::Moment
     }
 
     /// Returns whether the fault acts on links between clients and nodes.
     #[must_use]
-    #[doc(hidden)]
     pub const fn is_of_links(&self) -> bool {
         matches!(
             self,
@@ -367,9 +359,7 @@ impl FaultKind {
     }
 
     /// Returns whether the fault makes a node lose data that it has acknowledged.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn is_forgetful(&self) -> bool {
+    pub(crate) const fn is_forgetful(&self) -> bool {
         matches!(
             self,
             Self::Crash { keep: Keep::Synced | Keep::Nothing }

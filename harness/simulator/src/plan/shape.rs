@@ -10,18 +10,17 @@ use std::time::Duration;
 use redlatch_core::{Config, Drift, Quorum, Renewal, Retry, Ttl};
 use serde::{Deserialize, Serialize};
 
-use crate::plan::PlanError;
+use crate::plan::{Plan, PlanError, Profile, draw};
 
 /// The maximum number of nodes. More nodes would expose no more bugs, because safety rests on the
 /// one node that two majorities share.
-#[doc(hidden)]
-pub const MAX_NODES: usize = 7;
+pub(crate) const MAX_NODES: usize = 7;
 /// The maximum number of clients.
-#[doc(hidden)]
-pub const MAX_CLIENTS: usize = 5;
+pub(crate) const MAX_CLIENTS: usize = 5;
 /// The maximum number of resources. They share only the nodes.
-#[doc(hidden)]
-pub const MAX_RESOURCES: usize = 2;
+pub(crate) const MAX_RESOURCES: usize = 2;
+/// The maximum number of faults in a plan.
+pub const MAX_FAULTS: usize = 10_000;
 /// The maximum of `horizon_ms`, the length of the period with faults: one day.
 const MAX_HORIZON_MS: usize = 86_400_000;
 /// The largest drift of a clock without faults: 50%.
@@ -31,11 +30,11 @@ const MAX_RATE_PPM: u32 = 500_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shape {
-    /// The number of Redis nodes, 1 to [`MAX_NODES`].
+    /// The number of Redis nodes, 1 to 7.
     pub nodes: u8,
-    /// The number of clients, 1 to [`MAX_CLIENTS`]; each has one lock and one worker.
+    /// The number of clients, 1 to 5; each has one lock and one worker.
     pub clients: u8,
-    /// The number of resources, 1 to [`MAX_RESOURCES`]; client `c` locks resource `c % resources`.
+    /// The number of resources, 1 or 2; client `c` locks resource `c % resources`.
     pub resources: u8,
     /// The length of the period with faults, in milliseconds. After it, all faults end.
     pub horizon_ms: u32,
@@ -84,7 +83,6 @@ pub struct Older {
 
 /// Optionally fixes the numbers of nodes and clients, which are otherwise drawn at random.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Sizes {
     nodes: Option<u8>,
     clients: Option<u8>,
@@ -97,7 +95,7 @@ impl Sizes {
     /// Fixes the numbers of nodes and clients. A number that is `None` is drawn.
     ///
     /// # Errors
-    /// [`PlanError`] if a number is 0, or exceeds [`MAX_NODES`] or [`MAX_CLIENTS`] respectively.
+    /// [`PlanError`] if a number is 0, or exceeds `MAX_NODES` or `MAX_CLIENTS` respectively.
     pub fn new(nodes: Option<u8>, clients: Option<u8>) -> Result<Self, PlanError> {
         if let Some(nodes) = nodes {
             check_range("nodes", nodes.into(), MAX_NODES)?;
@@ -106,6 +104,12 @@ impl Sizes {
             check_range("clients", clients.into(), MAX_CLIENTS)?;
         }
         Ok(Self { nodes, clients })
+    }
+
+    /// Draws the plan of `seed`, with these numbers.
+    #[must_use]
+    pub fn draw(self, seed: u64, profile: Profile) -> Plan {
+        draw::draw(seed, profile, self)
     }
 
     pub(super) fn nodes_or(self, drawn: u8) -> u8 {
@@ -211,7 +215,6 @@ pub struct Work {
 impl Shape {
     /// Creates a shape with three nodes, two clients, a ttl of 100 ms, and a reliable network.
     #[must_use]
-    #[doc(hidden)]
     pub fn calm() -> Self {
         Self {
             nodes: 3,
@@ -251,9 +254,7 @@ impl Shape {
     }
 
     /// Returns the shape as `client` sees it, which differs if the client has the older settings.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn of_client(&self, client: usize) -> Self {
+    pub(crate) fn of_client(&self, client: usize) -> Self {
         let is_odd = client % 2 == 1;
         match self.older {
             Some(Older { nodes, ttl_ms }) if is_odd => Self { nodes, ttl_ms, ..self.clone() },
@@ -262,11 +263,7 @@ impl Shape {
     }
 
     /// Returns the lock's configuration.
-    ///
-    /// # Errors
-    /// [`PlanError`] if the core rejects these settings.
-    #[doc(hidden)]
-    pub fn config(&self) -> Result<Config, PlanError> {
+    pub(crate) fn config(&self) -> Result<Config, PlanError> {
         let quorum = Quorum::of(self.nodes.into()).map_err(illegal_shape)?;
         let ttl = Ttl::from_millis(self.ttl_ms.into()).map_err(illegal_shape)?;
         let drift =
@@ -305,8 +302,7 @@ impl Shape {
     }
 
     /// Returns ⌊n/2⌋ + 1, computed independently of the code under test.
-    #[must_use]
-    pub const fn majority(&self) -> usize {
+    pub(crate) const fn majority(&self) -> usize {
         self.nodes as usize / 2 + 1
     }
 }

@@ -31,12 +31,12 @@ pub const fn plans(profile: Profile) -> Plans {
 pub struct Plans(Profile);
 
 impl Strategy for Plans {
-    type Tree = PlanTree;
+    type Tree = Shrinker<Plan>;
     type Value = Plan;
 
     fn new_tree(&self, runner: &mut TestRunner) -> NewTree<Self> {
         let plan = Plan::draw(runner.rng().next_u64(), self.0);
-        Ok(PlanTree(Shrinker::new(plan, simpler_and_valid)))
+        Ok(Shrinker::new(plan, simpler_and_valid))
     }
 }
 
@@ -44,30 +44,8 @@ fn simpler_and_valid(plan: &Plan) -> Vec<Plan> {
     simpler(plan).into_iter().filter(|candidate| candidate.checked().is_ok()).collect()
 }
 
-/// A plan that proptest can shrink.
-#[derive(Clone, Debug)]
-#[doc(hidden)]
-pub struct PlanTree(Shrinker<Plan>);
-
-impl ValueTree for PlanTree {
-    type Value = Plan;
-
-    fn current(&self) -> Plan {
-        self.0.current()
-    }
-
-    fn simplify(&mut self) -> bool {
-        self.0.simplify()
-    }
-
-    fn complicate(&mut self) -> bool {
-        self.0.complicate()
-    }
-}
-
 /// A greedy shrinker: it tries each value that is one step simpler, and continues from the first
 /// that still fails.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Shrinker<T> {
     simpler: fn(&T) -> Vec<T>,
@@ -79,6 +57,7 @@ pub struct Shrinker<T> {
 }
 
 impl<T: Clone> Shrinker<T> {
+    /// Starts from `value`. `simpler` lists the values that are one step simpler than another.
     pub fn new(value: T, simpler: fn(&T) -> Vec<T>) -> Self {
         Self { simpler, failing: value.clone(), current: value, candidates: Vec::new().into_iter() }
     }

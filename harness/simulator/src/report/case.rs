@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::check::Violation;
 use crate::history::{History, Process};
+use crate::plan::fault::Effect;
 use crate::plan::{self, FaultKind, Plan, Target};
 use crate::sim::Counterexample;
 
@@ -44,7 +45,6 @@ pub struct Case {
 impl Case {
     /// Creates the case of a run with a violation. `replay` is the command that reproduces it.
     #[must_use]
-    #[doc(hidden)]
     pub fn of(counterexample: &Counterexample, tier: &str, replay: &str) -> Self {
         let Counterexample { plan, violation, history } = counterexample;
         Self { violation: Some(violation.clone()), ..Self::of_run(plan, history, tier, replay) }
@@ -72,12 +72,9 @@ pub enum Axis {
     /// Nanoseconds.
     #[default]
     Time,
-    /// The step number multiplied by [`STEP`]. Only the order is meaningful.
+    /// A model's steps, one millisecond apart. Only the order is meaningful.
     Steps,
 }
-
-pub use crate::model::STEP;
-pub use crate::plan::Effect;
 
 /// The numbers of nodes, clients and resources in a run, and its faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -98,10 +95,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Returns the shape of `plan`.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn of(plan: &Plan) -> Self {
+    fn of(plan: &Plan) -> Self {
         let plan::Shape { nodes, clients, resources, .. } = plan.shape;
         Self {
             nodes: nodes.into(),
@@ -132,7 +126,6 @@ impl Fault {
 
     /// Describes a fault of `kind` on `target`, in a run with these numbers of clients and nodes.
     #[must_use]
-    #[doc(hidden)]
     pub fn new(target: Target, kind: FaultKind, clients: u8, nodes: u8) -> Self {
         let processes = match target {
             Target::Node(node) => vec![Process::Node(node)],

@@ -1,25 +1,23 @@
-//! Writes the report of one run (a [`Case`]) into a folder. The parent module describes each file.
+//! Writes the report of one run (a [`Case`]) into a folder.
 
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::junit::{Outcome, Suite, junit};
 use super::{Case, timeline_html};
 
 /// The paths of a case's artefacts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Files {
     /// The folder.
     pub folder: PathBuf,
-    /// `replay.txt`.
+    /// `replay.txt`: the command that reproduces the run.
     pub replay: PathBuf,
     /// `plan.json`, if the case has a plan.
     pub plan: Option<PathBuf>,
-    /// `history.jsonl`.
+    /// `history.jsonl`: all events, one JSON object per line.
     pub history: PathBuf,
-    /// `junit.xml`.
+    /// `junit.xml`: the failure as CI systems read it, with the other files attached.
     pub junit: PathBuf,
     /// `timeline.html`.
     pub html: PathBuf,
@@ -49,8 +47,7 @@ impl Files {
 ///
 /// # Errors
 /// If the folder or a file cannot be written.
-#[doc(hidden)]
-pub fn write(folder: impl AsRef<Path>, case: &Case) -> io::Result<Files> {
+pub fn write_case(folder: impl AsRef<Path>, case: &Case) -> io::Result<Files> {
     let files = Files::of(folder.as_ref(), case);
     fs::create_dir_all(&files.folder)?;
 
@@ -58,10 +55,7 @@ pub fn write(folder: impl AsRef<Path>, case: &Case) -> io::Result<Files> {
     if let (Some(path), Some(plan)) = (&files.plan, &case.plan) {
         fs::write(path, format!("{}\n", plan.trim_end()))?;
     }
-
-    let mut history = BufWriter::new(File::create(&files.history)?);
-    case.history.write_json_lines(&mut history)?;
-    history.flush()?;
+    fs::write(&files.history, case.history.to_json_lines())?;
 
     let suite = Suite { name: case.tier.clone(), outcomes: vec![Outcome::of(case, Some(&files))] };
     fs::write(&files.junit, junit(&suite))?;

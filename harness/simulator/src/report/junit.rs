@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use quick_junit::{NonSuccessKind, Report, TestCase, TestCaseStatus, TestSuite};
 
-use super::{Case, Files};
+use super::Case;
+use super::files::Files;
 
 /// A JUnit test suite: the outcomes of several scenarios.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct Suite {
     /// The name of the suite.
     pub name: String,
@@ -21,7 +21,6 @@ pub struct Suite {
 
 /// The outcome of one scenario.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Outcome {
     /// The tier that ran the scenario, such as `sim`, `model`, `bugs` or `demo`.
     pub tier: String,
@@ -37,7 +36,6 @@ pub struct Outcome {
 
 /// The verdict on a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum CaseResult {
     /// No invariant was violated.
     Valid,
@@ -125,7 +123,6 @@ impl Outcome {
 
 /// Renders `suite` as JUnit XML, with one test case per scenario.
 #[must_use]
-#[doc(hidden)]
 pub fn junit(suite: &Suite) -> String {
     let elapsed: Duration = suite.outcomes.iter().map(|outcome| outcome.elapsed).sum();
 

@@ -1,15 +1,6 @@
-//! The artefacts of a run: a timeline for people, a report for CI, and the files for a replay.
+//! The timeline of a run: a web page with a picture, and every step in words.
 //!
-//! A [`Case`] holds a run's scenario, replay command, history and violation. `write` (feature
-//! `junit`) saves it to one folder:
-//!
-//! | file | contents |
-//! | --- | --- |
-//! | `timeline.html` | a picture of the run and every step in words; loads nothing from elsewhere |
-//! | `replay.txt` | the command that reproduces the run |
-//! | `plan.json` | the plan, if there was one |
-//! | `history.jsonl` | all events, one JSON object per line |
-//! | `junit.xml` | the failure as CI systems read it, with the other files attached |
+//! A [`Case`] holds a run's scenario, replay command, history and violation.
 //!
 //! ```
 //! use redlatch_simulator::check::Invariants;
@@ -31,29 +22,11 @@
 mod case;
 mod excerpt;
 #[cfg(feature = "junit")]
-mod files;
+pub(crate) mod files;
 #[cfg(feature = "junit")]
-mod junit;
-mod page;
+pub(crate) mod junit;
+pub(crate) mod page;
 
-pub use case::{Axis, Case, Effect, Fault, STEP, Shape};
-#[cfg(feature = "junit")]
-pub use files::{Files, write};
-#[cfg(feature = "junit")]
-pub use junit::{CaseResult, Outcome, Suite, junit};
-pub use page::MAX_PAGE_BYTES;
-
-/// Returns the timeline of a case as one self-contained HTML page. If the history is long, the page
-/// drops events to fit into [`MAX_PAGE_BYTES`]. It keeps the events around the violation, or else
-/// the part with the most faults.
-#[must_use]
-pub fn timeline_html(case: &Case) -> String {
-    page::html(case)
-}
-
-/// Returns the timeline's data as JSON, for your own page that calls `show` or `draw` in `page/`.
-#[must_use]
-#[doc(hidden)]
-pub fn timeline_json(case: &Case) -> String {
-    page::json(case, MAX_PAGE_BYTES)
-}
+pub use crate::plan::fault::Effect;
+pub use case::{Axis, Case, Fault, Shape};
+pub use page::timeline_html;

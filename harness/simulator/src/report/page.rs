@@ -10,7 +10,6 @@ use super::{Axis, Case, Effect, Fault};
 
 /// The maximum size of a page. Only events are dropped to fit, so a page with very long strings can
 /// exceed the limit.
-#[doc(hidden)]
 pub const MAX_PAGE_BYTES: usize = 300_000;
 
 const EVENT_SEPARATOR: &str = ",\n";
@@ -24,8 +23,11 @@ const SCRIPTS: [&str; 3] = [
     include_str!("page/page.mjs"),
 ];
 
-/// Renders the HTML page of a case.
-pub(super) fn html(case: &Case) -> String {
+/// Returns the timeline of a case as one self-contained HTML page. If the history is long, the page
+/// drops events to fit into 300 kB. It keeps the events around the violation, or else the part with
+/// the most faults.
+#[must_use]
+pub fn timeline_html(case: &Case) -> String {
     // The scripts are concatenated into one scope, so strip their imports.
     let is_not_import = |line: &&str| !line.starts_with("import ");
     let script: Vec<&str> =
@@ -38,8 +40,14 @@ pub(super) fn html(case: &Case) -> String {
     page.replace("/* history */", &history.replace('<', "\\u003c"))
 }
 
+/// Returns the timeline's data as JSON, for another page that calls `show` or `draw` in `page/`.
+#[must_use]
+pub fn timeline_json(case: &Case) -> String {
+    json(case, MAX_PAGE_BYTES)
+}
+
 /// Returns the JSON for the page's scripts, with as many events as fit into `max_bytes`.
-pub(super) fn json(case: &Case, max_bytes: usize) -> String {
+fn json(case: &Case, max_bytes: usize) -> String {
     let history = case.history.to_json_lines();
     let lines: Vec<&str> = history.lines().collect();
 

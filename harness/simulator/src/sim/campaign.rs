@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::check::{Coverage, Invariants, Situation, Violation};
 use crate::dice::mix;
-use crate::plan::{Plan, Profile, Sizes};
+use crate::plan::{Profile, Sizes};
 use crate::sim::world::{Outcome, World};
 use crate::system::{Sessions, System};
 
@@ -20,7 +20,6 @@ const CHUNK: u64 = 32;
 
 /// A range of seeds to run.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Campaign {
     /// The profile of the plans.
     pub profile: Profile,
@@ -41,7 +40,6 @@ pub struct Campaign {
 
 /// The results of a campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Report {
     /// The profile of the plans.
     pub profile: Profile,
@@ -68,7 +66,6 @@ pub struct Report {
 
 /// The verdict on a campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Verdict {
     /// No invariant was violated, and each required situation occurred.
     Valid,
@@ -102,7 +99,7 @@ impl Report {
             return Verdict::Violated;
         }
 
-        let covered = self.coverage.keys().copied().fold(Coverage::NONE, Coverage::union);
+        let covered = self.coverage.keys().copied().fold(Coverage::default(), Coverage::union);
         let is_missing = |situation: &Situation| {
             situation.is_required(self.profile) && !covered.contains(*situation)
         };
@@ -203,8 +200,6 @@ impl Campaign {
     /// Runs one thread, which takes chunks of seeds in order until none are left or a lower seed
     /// has failed.
     fn run_thread<S: System>(&self, system: &S, shared: &Shared, progress: &(impl Fn(u64) + Sync)) {
-        // Each seed overwrites this plan, to reuse its allocation.
-        let mut plan = Plan::draw_sized(self.first, self.profile, self.sizes);
         let mut report = Report::empty(self.profile);
 
         loop {
@@ -223,7 +218,7 @@ impl Campaign {
                     break;
                 }
 
-                plan.redraw(seed, self.profile, self.sizes);
+                let plan = self.sizes.draw(seed, self.profile);
                 // Drawn plans are always valid, which the tests check.
                 let Ok(outcome) = World::run(system, &plan, self.checked) else { continue };
                 let has_failed = outcome.violation.is_some();
@@ -253,16 +248,4 @@ struct Shared {
     lowest_failure: AtomicU64,
     report: Mutex<Report>,
     began: Instant,
-}
-
-#[cfg(all(test, feature = "client"))]
-mod tests {
-    use super::*;
-    use crate::client::ShiftedBatches;
-
-    #[test]
-    fn answers_of_a_batch_that_are_shifted_by_one_are_found() {
-        let report = Campaign::new(Profile::Synchronous, 40).run(&ShiftedBatches, |_| {});
-        assert_ne!(report.failures, []);
-    }
 }

@@ -33,11 +33,16 @@ pub struct Counterexample {
 }
 
 impl Counterexample {
-    /// Returns the simplest counterexample that shrinking finds for the same invariant.
+    /// Returns the simplest counterexample that shrinking finds for the same invariant. Shrinking
+    /// removes faults, shortens them and simplifies the shape, one step at a time.
     #[must_use]
-    #[doc(hidden)]
     pub fn shrunk<S: System>(&self, system: &S, checked: Invariants) -> Self {
-        let plan = shrink(system, &self.plan, self.violation.invariant, checked);
+        let mut search = Search { system, invariant: self.violation.invariant, checked, runs: 0 };
+        let mut plan = search.end_at_violation(&self.plan).unwrap_or_else(|| self.plan.clone());
+        while let Some(simpler) = search.simplify(&plan) {
+            plan = simpler;
+        }
+
         match check_only(&plan, system, checked) {
             Err(Failure::Violated(simpler)) => *simpler,
             Ok(_) | Err(Failure::Plan(_)) => self.clone(),
@@ -100,28 +105,6 @@ pub fn replay<S: System>(
     let mut world = World::new(system, plan, checked)?;
     while world.step() {}
     Ok(world.finish())
-}
-
-/// Returns the simplest plan found that still violates `invariant`. Shrinking removes faults,
-/// shortens them and simplifies the shape, one step at a time.
-///
-/// Each random choice depends only on the seed and the identity of its event, so removing one part
-/// of a plan leaves the choices for the rest unchanged.
-#[must_use]
-#[doc(hidden)]
-pub fn shrink<S: System>(
-    system: &S,
-    plan: &Plan,
-    invariant: Invariant,
-    checked: Invariants,
-) -> Plan {
-    let mut search = Search { system, invariant, checked, runs: 0 };
-
-    let mut best = search.end_at_violation(plan).unwrap_or_else(|| plan.clone());
-    while let Some(simpler) = search.simplify(&best) {
-        best = simpler;
-    }
-    best
 }
 
 /// A search for plans that violate one invariant.

@@ -1,12 +1,11 @@
 //! A deterministic simulator that runs a lock under injected faults, in virtual time.
 //!
-//! A [`World`] is built from a [`Plan`](crate::plan::Plan) and a [`System`]. It has clients with
+//! A *world* is built from a [`Plan`](crate::plan::Plan) and a [`System`]. It has clients with
 //! independent clocks; links that drop, delay, duplicate and reorder messages; nodes that crash,
 //! lose data, pause and drift; and a resource that the lock protects. The plan is the only source
 //! of randomness, so equal plans give equal histories.
 //!
-//! [`check`] runs one plan, [`Campaign`] runs many plans, and [`shrink()`] simplifies a plan that
-//! fails.
+//! [`check`] runs one plan, and [`Counterexample::shrunk`] simplifies a plan that fails.
 //!
 //! # Testing your own lock
 //!
@@ -18,7 +17,7 @@
 //! ```
 
 mod access;
-mod campaign;
+pub(crate) mod campaign;
 mod driver;
 mod execution;
 mod failure;
@@ -30,27 +29,13 @@ mod node;
 pub mod plain;
 mod process;
 mod recovery;
-mod schedule;
+pub(crate) mod schedule;
 mod settings;
 mod stage;
 mod worker;
-mod world;
+pub(crate) mod world;
 
-pub use crate::system::{
-    Client, Environment, Input, Node, Outbox, Request, Sessions, Shipped, System,
-};
-pub use campaign::{Campaign, Report, Verdict};
-pub use failure::{Counterexample, Failure, check, check_only, replay, shrink};
-pub use schedule::Schedule;
-pub use world::{Outcome, World};
-
-/// Clocks that drift, jump and stop.
-pub mod clock {
-    pub use crate::clock::{Clock, TrueTime};
-}
-
-/// Deterministic randomness, which depends only on its arguments.
-#[doc(hidden)]
-pub mod dice {
-    pub use crate::dice::{Dice, fate, happens, mix, part};
-}
+pub use crate::clock::TrueTime;
+pub use crate::system::{Client, Environment, Input, Node, Outbox, Request, Shipped, System};
+pub use failure::{Counterexample, Failure, check, check_only, replay};
+pub use world::Outcome;

@@ -8,18 +8,6 @@ use crate::clock::TrueTime;
 /// in which they were added, so equal inputs give equal runs. The schedule never reads a clock and
 /// never blocks: the caller drives it, for example in a loop, or with one event for each frame of
 /// an animation.
-///
-/// ```
-/// use redlatch_simulator::sim::Schedule;
-///
-/// let mut schedule = Schedule::default();
-/// schedule.add(2_000, "reply");
-/// schedule.add(1_000, "request");
-/// while let Some(event) = schedule.advance() {
-///     println!("{} ns: {event}", schedule.now());
-/// }
-/// assert_eq!(schedule.now(), 2_000);
-/// ```
 #[derive(Clone, Debug)]
 pub struct Schedule<E> {
     now: TrueTime,
@@ -79,15 +67,12 @@ impl<E> Schedule<E> {
     }
 
     /// Returns when the next event is due.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn next_at(&self) -> Option<TrueTime> {
+    pub(super) fn next_at(&self) -> Option<TrueTime> {
         self.pending.last().map(|next| next.at)
     }
 
     /// Returns the pending events, in no particular order.
-    #[doc(hidden)]
-    pub fn pending(&self) -> impl Iterator<Item = &E> {
+    pub(super) fn pending(&self) -> impl Iterator<Item = &E> {
         self.events.iter().flatten()
     }
 }

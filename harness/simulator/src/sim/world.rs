@@ -94,21 +94,6 @@ pub(super) enum Due<R> {
 ///
 /// [`check`](super::check) and [`replay`](super::replay) run a plan from beginning to end. To watch
 /// a run, take one [`step`](Self::step) after the other.
-///
-/// ```
-/// use redlatch_simulator::check::Invariants;
-/// use redlatch_simulator::plan::{Plan, Profile};
-/// use redlatch_simulator::sim::{Shipped, World};
-///
-/// let plan = Plan::draw(7, Profile::Lossy);
-/// let mut world = World::new(&Shipped, &plan, Invariants::ALL)?;
-/// while world.step() {
-///     let events = world.history().events(); // what has happened so far
-/// }
-/// let (outcome, history) = world.finish();
-/// assert_eq!(outcome.violation, None);
-/// # Ok::<(), redlatch_simulator::plan::PlanError>(())
-/// ```
 #[derive(Debug)]
 pub struct World<'a, S: System> {
     pub(super) system: &'a S,
@@ -321,7 +306,6 @@ impl<'a, S: System> World<'a, S> {
 
     /// Returns the time of the next step.
     #[must_use]
-    #[doc(hidden)]
     pub fn next_step(&self) -> Option<TrueTime> {
         self.schedule.next_at()
     }

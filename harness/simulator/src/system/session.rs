@@ -23,7 +23,6 @@ const NO_DETAILS: () = ();
 
 /// Redlatch's lock as drivers run it, in a [`Session`], and the model of its nodes.
 #[derive(Clone, Copy, Debug, Default)]
-#[doc(hidden)]
 pub struct Sessions {
     pub(crate) bug: SessionBug,
 }
@@ -48,7 +47,6 @@ impl System for Sessions {
 
 /// One client's side of a lock: a driver, and the [`Session`]s of its acquires.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct SessionClient {
     config: Config,
     bug: SessionBug,

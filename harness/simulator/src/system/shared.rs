@@ -19,7 +19,6 @@ const START_OF_TIME: WallMillis = 0;
 
 /// A system in which every third client is a writer, and the others are readers.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Shared<S> {
     pub(crate) clients: S,
     pub(crate) bug: Option<SharedBug>,
@@ -73,7 +72,6 @@ pub(crate) enum SharedBug {
 
 /// One node's data for one resource, including its readers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[doc(hidden)]
 pub struct SharedCell {
     /// The key, the fence number and the queue of waiters.
     cell: Cell,

@@ -13,8 +13,7 @@ use crate::history::Asked;
 use crate::plan::FENCE_RETENTION_MS;
 use crate::system::{Client, Input, Node, Outbox, Request, System};
 
-/// Redlatch's lock and the model of its nodes. [`Sessions`](super::Sessions) adds the session layer
-/// that drivers use.
+/// Redlatch's lock and the model of its nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shipped;
 
@@ -115,7 +114,6 @@ fn waiting(op: &Op) -> Option<Waiting> {
 
 /// A [`Lock`] whose commands and events are drained after each input, as its contract requires.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[doc(hidden)]
 pub struct CoreClient {
     pub(crate) lock: Lock,
     /// The nonce of the latest acquire. Notifications for earlier acquires are ignored.

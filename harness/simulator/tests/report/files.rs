@@ -5,8 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use quick_junit::{NonSuccessKind, Report, TestCaseStatus};
+use redlatch_simulator::internal::{CaseResult, Outcome, Suite, junit, write_case};
 use redlatch_simulator::plan::Plan;
-use redlatch_simulator::report::{Case, CaseResult, Outcome, Suite, junit, write};
+use redlatch_simulator::report::Case;
 
 use crate::folder;
 use crate::stories::{everything, unbacked};
@@ -22,7 +23,7 @@ fn parsed(xml: &str) -> Report {
 #[test]
 fn a_case_leaves_five_files_in_its_folder() {
     let case = unbacked();
-    let files = write(folder("five_files").join("made"), &case).unwrap();
+    let files = write_case(folder("five_files").join("made"), &case).unwrap();
     assert_eq!(read(&files.replay), "redlatch-harness replay target/redlatch/unbacked\n");
     let plan = files.plan.as_deref().expect("there is a plan");
     assert_eq!(Plan::from_json(&read(plan)).unwrap().seed, 0x2a);
@@ -40,17 +41,17 @@ fn a_case_leaves_five_files_in_its_folder() {
 
 #[test]
 fn a_case_without_a_plan_leaves_none() {
-    let files = write(folder("no_plan"), &everything()).unwrap();
+    let files = write_case(folder("no_plan"), &everything()).unwrap();
     assert_eq!(files.plan, None);
     assert!(!files.folder.join("plan.json").exists());
 }
 
 #[test]
 fn the_same_case_leaves_the_same_bytes() {
-    let files = write(folder("same_bytes"), &unbacked()).unwrap();
+    let files = write_case(folder("same_bytes"), &unbacked()).unwrap();
     let bytes = || [&files.html, &files.junit].map(|path| read(path));
     let before = bytes();
-    write(&files.folder, &unbacked()).unwrap();
+    write_case(&files.folder, &unbacked()).unwrap();
     assert_eq!(before, bytes());
 }
 
@@ -58,12 +59,12 @@ fn the_same_case_leaves_the_same_bytes() {
 fn a_folder_that_cannot_be_made_is_an_error() {
     let file = folder("no_folder").join("file");
     fs::write(&file, "").unwrap();
-    write(&file, &unbacked()).expect_err("a file is in the way");
+    write_case(&file, &unbacked()).expect_err("a file is in the way");
 }
 
 #[test]
 fn a_violation_is_a_failure_that_says_what_and_how_to_see_it_again() {
-    let files = write(folder("failure"), &unbacked()).unwrap();
+    let files = write_case(folder("failure"), &unbacked()).unwrap();
     let report = parsed(&read(&files.junit));
     let case = &report.test_suites[0].test_cases[0];
     assert_eq!(case.classname.as_ref().unwrap().as_str(), "redlatch.sim");

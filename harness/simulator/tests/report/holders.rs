@@ -6,10 +6,10 @@ use std::process::Command;
 
 use redlatch_simulator::check::Invariants;
 use redlatch_simulator::history::{Event, History, Process, What};
+use redlatch_simulator::internal::{Sessions, Shared, timeline_json};
 use redlatch_simulator::plan::{Plan, Profile};
-use redlatch_simulator::report::{Case, timeline_json};
-use redlatch_simulator::sim::{Sessions, replay};
-use redlatch_simulator::system::Shared;
+use redlatch_simulator::report::Case;
+use redlatch_simulator::sim::replay;
 
 use crate::folder;
 use crate::seed::seeds;

@@ -3,9 +3,8 @@
 
 use redlatch_simulator::check::{Invariant, Violation};
 use redlatch_simulator::history::{Event, History, Process, What};
-use redlatch_simulator::report::{
-    Case, Effect, Fault, MAX_PAGE_BYTES, timeline_html, timeline_json,
-};
+use redlatch_simulator::internal::{MAX_PAGE_BYTES, timeline_json};
+use redlatch_simulator::report::{Case, Effect, Fault, timeline_html};
 use serde_json::Value;
 
 use crate::stories::{C0, MS, everything, long, unbacked, untimed};

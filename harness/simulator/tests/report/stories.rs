@@ -2,8 +2,9 @@
 
 use redlatch_simulator::check::{Invariant, Violation};
 use redlatch_simulator::history::{Answered, Asked, History, Process, TokenName, What};
+use redlatch_simulator::internal::STEP;
 use redlatch_simulator::plan::{Plan, Profile};
-use redlatch_simulator::report::{Axis, Case, Effect, Fault, STEP, Shape};
+use redlatch_simulator::report::{Axis, Case, Effect, Fault, Shape};
 
 /// One millisecond, in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
@@ -120,7 +121,7 @@ pub(crate) fn everything() -> Case {
     let (mut story, fence) = (Story::new(), 1_790_000_000_000_500);
     let still = |process: Process| (process, What::Clock { ahead: 5_000 * MS as i64, ppm: 0 });
     for (process, what) in [still(Process::Node(0)), still(Process::Client(0))] {
-        story.history.note_state(0, process, what);
+        story.history.note(0, process, what);
     }
     story.client(MS, 0, What::Acquire { resource: 0, acquire: 1 });
     let first = story.send(MS, C0, Asked::Acquire, 0);

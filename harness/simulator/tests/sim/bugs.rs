@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use redlatch_simulator::bugs::{BUGS, Evidence, Place, Seen, Verdict, run_one};
 use redlatch_simulator::check::Invariant;
+use redlatch_simulator::internal::bugs::{BUGS, Evidence, Place, Seen, Verdict, run_one};
 use redlatch_simulator::model::Budget;
 
 /// Asserts that a bug is found. `just harness bugs` runs the whole registry; these tests run only

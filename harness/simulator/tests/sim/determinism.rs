@@ -2,8 +2,9 @@
 
 use proptest::prelude::*;
 use redlatch_simulator::check::Invariants;
+use redlatch_simulator::internal::{Campaign, Sessions};
 use redlatch_simulator::plan::{Plan, Profile, plans};
-use redlatch_simulator::sim::{Campaign, Sessions, check, replay};
+use redlatch_simulator::sim::{check, replay};
 
 use crate::seed::{first_seed, seeds};
 use crate::{affordable, campaign, passes};
@@ -63,7 +64,8 @@ proptest! {
     fn a_plan_survives_the_journey_through_json(
         plan in prop::sample::select(&Profile::ALL[..]).prop_flat_map(plans)
     ) {
-        prop_assert_eq!(&Plan::from_json(&plan.to_json()).unwrap(), &plan);
+        let one_line = serde_json::to_string(&plan).unwrap();
+        prop_assert_eq!(&Plan::from_json(&one_line).unwrap(), &plan);
         prop_assert_eq!(&Plan::from_json(&plan.to_json_pretty()).unwrap(), &plan);
     }
 
@@ -90,7 +92,7 @@ proptest! {
 fn a_plan_of_another_version_is_refused() {
     let mut plan = Plan::calm(1, Profile::Lossy);
     plan.version = 99;
-    let error = Plan::from_json(&plan.to_json()).unwrap_err();
+    let error = Plan::from_json(&plan.to_json_pretty()).unwrap_err();
     assert_eq!(error.to_string(), "the plan has version 99; this program reads version 1");
 }
 

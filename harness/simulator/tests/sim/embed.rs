@@ -11,9 +11,9 @@ use redlatch_node::{
 };
 use redlatch_simulator::check::{Invariant, Invariants};
 use redlatch_simulator::history::Asked;
+use redlatch_simulator::internal::Campaign;
 use redlatch_simulator::plan::{Plan, Profile};
-use redlatch_simulator::sim::Campaign;
-use redlatch_simulator::system::{Client, Environment, Input, Node, Outbox, Request, System};
+use redlatch_simulator::sim::{Client, Environment, Input, Node, Outbox, Request, System};
 
 use crate::{affordable, campaign};
 

@@ -12,8 +12,9 @@ mod shipped;
 mod stories;
 mod toy;
 
+use redlatch_simulator::internal::{Campaign, Sessions};
 use redlatch_simulator::plan::{Plan, Profile};
-use redlatch_simulator::sim::{Campaign, Outcome, Sessions, check};
+use redlatch_simulator::sim::{Outcome, check};
 
 /// Returns how many seeds to run: `release` in a release build, and a twentieth of that in a debug
 /// build, which is a dozen times slower.

@@ -1,12 +1,13 @@
 //! Tests the exhaustive model: its verdict on the shipped lock, and that its reductions change no
 //! verdict.
 
-use redlatch_simulator::bugs::{LockBug, NodeBug, Planted};
 use redlatch_simulator::check::Invariant;
+use redlatch_simulator::internal::bugs::{LockBug, NodeBug, Planted};
+use redlatch_simulator::internal::{every_commit, nightly};
 use redlatch_simulator::model::{
-    Bounds, BoundsError, Budget, Fences, Outcome, Reductions, Story, every_commit, explore, nightly,
+    Bounds, BoundsError, Budget, Fences, Outcome, Reductions, Story, explore,
 };
-use redlatch_simulator::system::Shipped;
+use redlatch_simulator::sim::Shipped;
 
 fn holds(bounds: &Bounds) -> Outcome {
     let outcome = explore(&Shipped, bounds, &Budget::default()).expect("a model");

@@ -1,9 +1,10 @@
 //! Tests that the checker finds a few planted bugs, for the right reason, and shows a shrunk plan.
 
-use redlatch_simulator::bugs::{LockBug, NodeBug, Planted};
 use redlatch_simulator::check::{Invariant, Invariants};
+use redlatch_simulator::internal::Campaign;
+use redlatch_simulator::internal::bugs::{LockBug, NodeBug, Planted};
 use redlatch_simulator::plan::{Fault, FaultKind, Plan, Profile, Target};
-use redlatch_simulator::sim::{Campaign, Counterexample, Failure, check_only};
+use redlatch_simulator::sim::{Counterexample, Failure, check_only};
 
 use crate::campaign;
 use crate::seed::first_seed;

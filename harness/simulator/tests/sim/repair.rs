@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use redlatch_core::{Config, Reply, Token};
 use redlatch_node::{Cell, Notify, WallMillis};
 use redlatch_simulator::check::Invariant;
-use redlatch_simulator::model::{Bounds, Budget, RepairModel};
+use redlatch_simulator::internal::{CoreClient, CoreRequest, RepairModel};
+use redlatch_simulator::model::{Bounds, Budget};
 use redlatch_simulator::plan::{Plan, Profile};
-use redlatch_simulator::system::{CoreClient, CoreRequest, Node, Request, Shipped, System};
+use redlatch_simulator::sim::{Node, Request, Shipped, System};
 
 use crate::{campaign, passes};
 

@@ -1,8 +1,8 @@
 //! Campaigns of the shipped lock. `just simulate` runs the large ones, under every profile.
 
+use redlatch_simulator::internal::{Sessions, Shared, Verdict};
 use redlatch_simulator::plan::{Plan, Profile};
-use redlatch_simulator::sim::{Sessions, Verdict, check};
-use redlatch_simulator::system::Shared;
+use redlatch_simulator::sim::check;
 
 use crate::seed::seeds;
 use crate::{affordable, campaign, passes};

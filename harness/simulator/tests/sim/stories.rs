@@ -2,12 +2,12 @@
 
 use redlatch_simulator::check::Situation::{self, *};
 use redlatch_simulator::check::{Coverage, Invariant};
+use redlatch_simulator::internal::{Sessions, Shared};
 use redlatch_simulator::plan::Profile::{Asynchronous, Lossy, Synchronous};
 use redlatch_simulator::plan::{
     Direction, Fault, FaultKind, Keep, Older, Plan, Profile, ResourceMode, Retries, Target,
 };
-use redlatch_simulator::sim::{Sessions, check};
-use redlatch_simulator::system::Shared;
+use redlatch_simulator::sim::check;
 
 use crate::passes;
 use crate::seed::{first_seed, seeds};

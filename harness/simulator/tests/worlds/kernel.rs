@@ -10,7 +10,7 @@ use redlatch_core::{
     Command, CommandId, Event, Hints, Instant, NodeId, NodeList, Op, Reply, Session, Token,
 };
 use redlatch_node::{Cell, Nonce, Notified, Readers};
-use redlatch_simulator::sim::{Schedule, dice::Dice};
+use redlatch_simulator::internal::{Dice, Schedule};
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const EPOCH_MS: u64 = 1_790_000_000_000;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use redlatch_harness::live::count;
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::report::{CaseResult, Files, Outcome as TestCase, Suite, junit};
+use redlatch_simulator::internal::{CaseResult, Files, Outcome as TestCase, Suite, junit};
 
 use super::summary::Summary;
 use super::{Artefacts, FinishedRun, LeftOut, NOT_STARTED, Reports, Runner, not_started};

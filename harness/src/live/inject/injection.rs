@@ -15,6 +15,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use redlatch_simulator::internal::Tier;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -25,7 +26,7 @@ use crate::live::node::{Node, NodeError};
 use crate::live::plan::Fault;
 use crate::live::proxy::{self, Connections, Link, LinkId, Match, Rule, Then};
 use crate::live::workload::Order;
-use crate::plan::{Direction, FaultKind, Keep, Tier};
+use crate::plan::{Direction, FaultKind, Keep};
 
 /// The polling interval of `set_foreign_key` and `wait_until_fired`.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
@@ -131,7 +132,7 @@ impl<'a> Injection<'a> {
             FaultKind::OccupyKey => self.occupy_key().await,
             // Real servers cannot have the remaining kinds of fault. Let `FaultKind::check` provide
             // the reason for the error.
-            other => match other.check(Tier::Live) {
+            other => match Tier::Live.check(other) {
                 Ok(()) => Err(injection_error("the plan", &"nothing injects this fault")),
                 Err(error) => Err(injection_error("the plan", &error)),
             },

@@ -7,12 +7,15 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use redlatch_simulator::internal::judge::{
+    Access, Backing, Broken, Lease, Lock, Tolerance, judge_backers,
+};
+
 use super::claims::{Claim, Origin, all_claims};
 use super::grant::Grant;
 use super::{Finding, Problem, SHORTEST, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::history::{Event, Process, What};
-use crate::judge::{Access, Backing, Broken, Lease, Lock, Tolerance, judge_backers};
 use crate::live::record::{Acquire, Content, Hold, Kept, history_index};
 
 /// The maximum delay between a command that sets a key and the first poll that sees the key.

@@ -14,14 +14,15 @@
 
 use std::time::Duration;
 
+use redlatch_simulator::internal::{Nodes, World};
+
 use super::{Cue, Fault, First, MAX_RUN, Plan, Work};
-use crate::check::{Invariants, Nodes};
+use crate::check::Invariants;
 use crate::history::{Answered, Event, Process, What};
 use crate::live::adapter::Ability;
 use crate::plan as sim;
 use crate::plan::{Direction, FaultKind, PlanError, Profile, Target};
-use crate::sim::World;
-use crate::system::System;
+use crate::sim::System;
 
 /// The maximum duration of an acquire without contention or faults: two round trips.
 const ACQUIRE_US: u64 = 3_000;

@@ -16,13 +16,14 @@ use fastrand::Rng;
 use proptest::prelude::Rng as _;
 use proptest::strategy::{NewTree, Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
+use redlatch_simulator::internal::Shrinker;
 
 use super::candidates::{FaultPool, Scope};
 use crate::live::adapter;
 use crate::live::node::Ability as NodeAbility;
 use crate::live::plan::{Fault, Plan, Work};
 use crate::live::scenario::{MIN_HOLD_MS, RANDOM, Scenario, Sizes};
-use crate::plan::{Direction, FaultKind, Shrinker, Target};
+use crate::plan::{Direction, FaultKind, Target};
 
 const FAULTS_PER_PLAN: RangeInclusive<usize> = 2..=4;
 /// The minimum number of clients. With only one, a run could never show two holders.

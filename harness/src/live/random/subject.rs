@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::{env, panic, thread};
 
 use proptest::test_runner::TestCaseError;
+use redlatch_simulator::internal::write_case;
 
 use super::plans::{Plans, plans};
 use crate::live::adapter::{self, AdapterCommand, unique_name};
@@ -19,7 +20,6 @@ use crate::live::run::{self, Run, RunError, Setup};
 use crate::live::scale::Scale;
 use crate::live::scenario::{SCENARIOS, Scenario, Sizes};
 use crate::live::{count, show_progress};
-use crate::report;
 
 /// How many times a plan is run at most if its faults keep having no effect on the client.
 const MAX_TRIES: usize = 4;
@@ -243,13 +243,13 @@ impl Subject {
         let name = format!("{}-{scenario}-{seed:#x}-{verdict}", self.setup.prefix);
         let folder = target_folder().join("redlatch-harness").join(name);
 
-        // Build the command that replays this run. It reads `plan.json`, which `report::write`
+        // Build the command that replays this run. It reads `plan.json`, which `write_case`
         // creates below, and uses the backend's default servers.
         let mut replay = CommandLine::replay(Source::File(&folder.join("plan.json")), run.scale);
         replay.option("--backend", self.setup.backend.name());
         replay.user_command(&self.setup.adapter.argv);
 
-        let timeline = match report::write(&folder, &run.case(replay.build())) {
+        let timeline = match write_case(&folder, &run.case(replay.build())) {
             Ok(files) => format!("timeline: {}", files.html.display()),
             Err(error) => format!("no timeline: cannot write {}: {error}", folder.display()),
         };

@@ -8,8 +8,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use redlatch_node::is_reservation;
+use redlatch_simulator::internal::{Nodes, World};
 
-use crate::check::{Invariants, Nodes};
+use crate::check::Invariants;
 use crate::history::TokenName;
 use crate::live::adapter::Ability;
 use crate::live::plan::{Cue, Fault, Plan};
@@ -17,8 +18,7 @@ use crate::live::record::{Acquire, Content, Demand, End, FaultRecord, Kept, Reco
 use crate::live::scale::Scale;
 use crate::live::scenario::Scenario;
 use crate::plan::PlanError;
-use crate::sim::World;
-use crate::system::System;
+use crate::sim::System;
 
 /// The simulated time between two polls of the nodes, in nanoseconds.
 const POLL_INTERVAL_NS: usize = 1_000_000;

@@ -1,7 +1,7 @@
 //! Checks each grant and each access to a resource as it happens.
 //!
-//! The workers of the stress test report their steps here. The rules are in `crate::judge`; this
-//! module applies them to each resource, and collects the findings.
+//! The workers of the stress test report their steps here. The rules are in the simulator's
+//! `judge`; this module applies them to each resource, and collects the findings.
 //!
 //! All clients run in one process, so the checks need no tolerance for delays in pipes or
 //! scheduling.
@@ -10,9 +10,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use redlatch::Guard;
+use redlatch_simulator::internal::judge::{Access, Broken, Lock, Resource, Tolerance};
 
 use super::Finding;
-use crate::judge::{Access, Broken, Lock, Resource, Tolerance};
 
 /// How many findings are kept. Beyond this limit, only the first finding of each new kind is kept.
 const MAX_FINDINGS: usize = 20;

@@ -21,10 +21,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redlatch_core::wire::{MARKER, QUARANTINE};
+use redlatch_simulator::internal::judge::judge_backing;
 use tokio::time::{sleep, timeout};
 
 use super::judge::Judge;
-use crate::judge::judge_backing;
 
 /// The timeout for a node's reply. A node that times out is not counted as lacking the holder's
 /// lock.

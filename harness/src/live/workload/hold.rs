@@ -17,11 +17,12 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use redlatch_simulator::internal::judge::Access;
+
 use super::cycle::Awaited;
 use super::orders::Wakeup;
 use super::{Lease, Stopped, Worker};
 use crate::history::{Process, What};
-use crate::judge::Access;
 use crate::live::judge;
 use crate::live::plan::First;
 use crate::live::record::history_index;

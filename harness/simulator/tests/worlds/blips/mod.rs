@@ -4,7 +4,7 @@
 mod world;
 
 use redlatch_core::{Cause, Event, Released};
-use redlatch_simulator::sim::dice::Dice;
+use redlatch_simulator::internal::Dice;
 use world::{Blip, Bug, Moment, OVERTIME, Outcome, Scenario};
 
 use crate::kernel::MS;
