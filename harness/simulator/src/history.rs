@@ -108,7 +108,7 @@ impl Serialize for Process {
 /// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Asked {
+pub enum RequestKind {
     /// Takes the lock.
     Acquire,
     /// Raises the node's fence number.
@@ -124,8 +124,7 @@ pub enum Asked {
 /// The kind of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-#[doc(alias = "reply")]
-pub enum Answered {
+pub enum ReplyKind {
     /// The node accepted the request.
     Accepted,
     /// The node rejected the request.
@@ -137,13 +136,13 @@ pub enum Answered {
 }
 
 /// Returns the kind of a reply, and the fence number in it; 0 for none.
-pub(crate) fn answer_of(reply: &Reply) -> (Answered, u64) {
+pub(crate) fn answer_of(reply: &Reply) -> (ReplyKind, u64) {
     let number = |fence: &Option<Fence>| fence.map_or(0, Fence::get);
     match reply {
-        Reply::Accepted { fence } => (Answered::Accepted, number(fence)),
-        Reply::Rejected { fence, .. } => (Answered::Rejected, number(fence)),
-        Reply::Unknown => (Answered::Unknown, 0),
-        Reply::Quarantined { .. } => (Answered::Quarantined, 0),
+        Reply::Accepted { fence } => (ReplyKind::Accepted, number(fence)),
+        Reply::Rejected { fence, .. } => (ReplyKind::Rejected, number(fence)),
+        Reply::Unknown => (ReplyKind::Unknown, 0),
+        Reply::Quarantined { .. } => (ReplyKind::Quarantined, 0),
     }
 }
 
@@ -202,7 +201,7 @@ pub enum What {
         /// The node it goes to.
         node: u8,
         /// The kind of the request.
-        asked: Asked,
+        asked: RequestKind,
         /// The token in the request.
         token: TokenName,
         /// How many copies of the request were sent before this one.
@@ -213,19 +212,19 @@ pub enum What {
         /// The request's number, as in `Sent`.
         message: u32,
         /// The kind of the request.
-        asked: Asked,
+        asked: RequestKind,
         /// The reply.
-        answered: Answered,
+        answered: ReplyKind,
         /// The fence number in the reply; 0 for none.
         fence: u64,
     },
     /// A reply reached its client.
-    #[doc(alias = "reply")]
-    Answer {
+    #[serde(rename = "answer")]
+    Reply {
         /// The request's number, as in `Sent`.
         message: u32,
         /// The reply.
-        answered: Answered,
+        answered: ReplyKind,
     },
     /// A request, or its reply, was lost.
     Dropped {
@@ -251,7 +250,8 @@ pub enum What {
         fence: u64,
     },
     /// A node reserved the key for a waiter, and sent that waiter a notification.
-    Calls {
+    #[serde(rename = "calls")]
+    Reserved {
         /// The waiter's token.
         token: TokenName,
     },
@@ -338,7 +338,7 @@ impl What {
             Self::Granted { .. }
             | Self::Extended { .. }
             | Self::Released { confirmed: true }
-            | Self::Answer { .. }
+            | Self::Reply { .. }
             | Self::Read { accepted: true, .. }
             | Self::Written { accepted: true, .. } => "ok",
             Self::Failed
@@ -353,7 +353,7 @@ impl What {
             | Self::Dropped { .. }
             | Self::Key { .. }
             | Self::Fence { .. }
-            | Self::Calls { .. }
+            | Self::Reserved { .. }
             | Self::Notified { .. }
             | Self::Quarantined { .. }
             | Self::Crashed
@@ -506,9 +506,7 @@ const fn encode(what: &What) -> Encoded {
             .at_bit(16, answered as u64)
             .at_bit(32, message as u64)
             .payload(fence),
-        What::Answer { message, answered } => {
-            tag(13).payload(pack(message as u64, answered as u64))
-        }
+        What::Reply { message, answered } => tag(13).payload(pack(message as u64, answered as u64)),
         What::Dropped { message, answer } => tag(14).payload(pack(message as u64, answer as u64)),
 
         // A node's data. A key's `until` is left out, because it is computed only if the history is
@@ -546,7 +544,7 @@ const fn encode(what: &What) -> Encoded {
         What::Healed => tag(26),
         What::Demand { step } => tag(27).payload(step as u64),
         What::Violated { invariant } => tag(28).payload(invariant as u64),
-        What::Calls { token } => tag(29).token(token),
+        What::Reserved { token } => tag(29).token(token),
         What::Notified { node, token } => tag(30).token(token).payload(node as u64),
         What::Hung => tag(31),
         What::Reader => tag(32),

@@ -149,7 +149,7 @@ impl Plan {
         let plan: Self = parsed.map_err(invalid)?;
 
         check_version(plan.version, VERSION)?;
-        plan.checked()?;
+        plan.validate()?;
         Ok(plan)
     }
 
@@ -157,8 +157,8 @@ impl Plan {
     ///
     /// # Errors
     /// [`PlanError`] with the reason if the plan is invalid.
-    pub fn checked(&self) -> Result<(), PlanError> {
-        self.shape.checked()?;
+    pub fn validate(&self) -> Result<(), PlanError> {
+        self.shape.validate()?;
 
         let faults = self.faults.len();
         if faults > MAX_FAULTS {

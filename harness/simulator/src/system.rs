@@ -19,7 +19,7 @@ use redlatch_core::{
 };
 use redlatch_node::{Nonce, Notify, WallMillis};
 
-use crate::history::Asked;
+use crate::history::RequestKind;
 use crate::plan::Plan;
 
 pub use session::Sessions;
@@ -97,7 +97,7 @@ impl Environment {
 /// context that the client needs.
 pub trait Request: Copy + Debug {
     /// Returns the kind of the request.
-    fn asked(&self) -> Asked;
+    fn asked(&self) -> RequestKind;
     /// Returns the token of the request.
     fn token(&self) -> Token;
     /// Returns the number of the request's connection, if a client has several to one node.

@@ -81,7 +81,7 @@ impl OutputPaths {
 /// If nothing failed, it prints `fallback_command`, such as the replay command of an inconclusive
 /// run.
 pub(crate) fn conclusion(outcomes: &[Outcome], fallback_command: Option<String>) -> Verdict {
-    let results: Vec<&CaseResult> = outcomes.iter().map(|outcome| &outcome.told).collect();
+    let results: Vec<&CaseResult> = outcomes.iter().map(|outcome| &outcome.result).collect();
 
     let first_failure = results.iter().find(|result| Verdict::of(result) == Verdict::Violation);
     if let Some(CaseResult::Violated { replay: command, .. }) = first_failure {
@@ -105,7 +105,7 @@ pub(crate) fn outcome(
         tier: subcommand.to_owned(),
         name: name.to_owned(),
         elapsed,
-        told: result,
+        result,
         attachments: Vec::new(),
     }
 }

@@ -95,7 +95,7 @@ fn history<S: System>(system: &S, plan: &Plan) -> Result<String, PlanError> {
             what,
             What::Sent { .. }
                 | What::Executed { .. }
-                | What::Answer { .. }
+                | What::Reply { .. }
                 | What::Dropped { .. }
                 | What::Read { .. }
         );

@@ -14,7 +14,7 @@ use super::models::{
 use super::registry::Place::Model;
 use super::registry::{Entry, SYNCHRONOUS_SIMULATION, bug};
 use crate::check::Invariant;
-use crate::model::{Bounds, FOR_GOOD};
+use crate::model::{Bounds, FOREVER};
 
 /// A bug in a client's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -211,5 +211,5 @@ fn reviving_on_faulty_nodes() -> Bounds {
 }
 
 fn quarantined_for_good() -> Bounds {
-    Bounds { quarantine_ticks: FOR_GOOD, ..crashing() }
+    Bounds { quarantine_ticks: FOREVER, ..crashing() }
 }

@@ -15,7 +15,7 @@ use redlatch_core::{
 };
 
 use super::LockBug;
-use crate::history::Asked;
+use crate::history::RequestKind;
 use crate::system::{Client, CoreClient, CoreRequest, Input, Outbox, Request};
 
 /// A nonce that belongs to no client.
@@ -41,7 +41,7 @@ pub struct PlantedLock {
     /// The correct lock.
     client: CoreClient,
     /// The kind of the latest command; `None` if the lock has sent none since its latest event.
-    latest_command: Option<Asked>,
+    latest_command: Option<RequestKind>,
 
     /// The commands of the latest attempt, for bugs that forge replies to acquires.
     latest_attempt: Round,
@@ -88,7 +88,7 @@ impl PlantedLock {
 
     /// Returns `true` if an attempt is waiting for the replies to its acquires.
     fn is_acquiring(&self) -> bool {
-        self.latest_command == Some(Asked::Acquire) && self.client.lock.lease().is_none()
+        self.latest_command == Some(RequestKind::Acquire) && self.client.lock.lease().is_none()
     }
 
     /// Passes `input` to the lock. The bug may distort the time and the reply.
@@ -152,7 +152,7 @@ impl PlantedLock {
 
     /// Returns the timer to set, when the correct lock asks for `timer`.
     fn distort_timer(&self, timer: Option<Instant>) -> Option<Instant> {
-        let is_releasing = self.latest_command == Some(Asked::Release);
+        let is_releasing = self.latest_command == Some(RequestKind::Release);
 
         match (self.bug, self.client.lock.lease()) {
             (LockBug::NeverWakes, _) => None,

@@ -15,7 +15,7 @@ use crate::system::shared::SharedBug;
 /// A row in a table of bugs: a bug, and how the harness finds it.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry {
-    /// The id, such as `M01`. The [module](super) explains the letters.
+    /// The id, such as `M01`. The module `bugs` explains the letters.
     pub id: &'static str,
     /// A description in one line.
     pub description: &'static str,

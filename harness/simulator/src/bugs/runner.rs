@@ -137,7 +137,7 @@ fn simulate(system: &(impl System + Sync), campaign: &Campaign) -> Verdict {
     let elapsed = started.elapsed();
 
     let shrunk = found.shrunk(system, invariants);
-    debug_assert!(shrunk.plan.checked().is_ok(), "the shrunk plan is valid");
+    debug_assert!(shrunk.plan.validate().is_ok(), "the shrunk plan is valid");
     debug_assert!(!shrunk.violation.story.is_empty() && !shrunk.history.events().is_empty());
 
     Verdict::Found(Box::new(Finding {

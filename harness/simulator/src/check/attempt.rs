@@ -17,7 +17,7 @@ use crate::check::operation::Operation;
 use crate::check::promises::Promises;
 use crate::check::{Answer, Checker, ClientView, Invariant, format_ms};
 use crate::clock::TrueTime;
-use crate::history::{Asked, TokenName};
+use crate::history::{RequestKind, TokenName};
 
 /// The checker's view of one attempt, and of the lease that it may lead to.
 #[derive(Debug, Default)]
@@ -204,11 +204,13 @@ impl SessionView {
         }
 
         match answer.asked {
-            Asked::Acquire if answer.is_repair => {}
-            Asked::Acquire | Asked::Seal | Asked::Extend => self.denied.insert(node),
+            RequestKind::Acquire if answer.is_repair => {}
+            RequestKind::Acquire | RequestKind::Seal | RequestKind::Extend => {
+                self.denied.insert(node)
+            }
             // Ignore these denials: a node that denies only these commands may still accept an
             // acquire.
-            Asked::Release | Asked::Connect => {}
+            RequestKind::Release | RequestKind::Connect => {}
         }
     }
 }

@@ -11,7 +11,7 @@ use redlatch_core::Token;
 use crate::check::limits::Limits;
 use crate::check::{Answer, Checker, Invariant};
 use crate::clock::TrueTime;
-use crate::history::{Answered, Asked, TokenName};
+use crate::history::{ReplyKind, RequestKind, TokenName};
 use crate::plan::MAX_NODES;
 
 /// The keys that one client still has to release.
@@ -84,8 +84,8 @@ impl Cleanup {
     /// Forgets a node's key if `answer` confirms its release.
     pub(super) fn note_reply(&mut self, answer: &Answer) {
         // A node rejects a release if it does not have the key, which is just as good.
-        let confirms_release = answer.asked == Asked::Release
-            && matches!(answer.answered, Answered::Accepted | Answered::Rejected);
+        let confirms_release = answer.asked == RequestKind::Release
+            && matches!(answer.answered, ReplyKind::Accepted | ReplyKind::Rejected);
         if !confirms_release {
             return;
         }
@@ -135,8 +135,11 @@ impl LateAcceptances {
 
     /// Records `answer` as pending, if it is a late acceptance.
     pub(super) fn note_reply(&mut self, client_time: u64, answer: &Answer, limits: &Limits) {
-        let node_has_key = answer.answered == Answered::Accepted
-            && matches!(answer.asked, Asked::Acquire | Asked::Seal | Asked::Extend);
+        let node_has_key = answer.answered == ReplyKind::Accepted
+            && matches!(
+                answer.asked,
+                RequestKind::Acquire | RequestKind::Seal | RequestKind::Extend
+            );
 
         if node_has_key && self.is_abandoned(&answer.token) {
             self.pending = Some(LateAcceptance {

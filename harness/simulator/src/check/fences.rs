@@ -21,7 +21,7 @@ use crate::check::limits::Limits;
 use crate::check::operation::Operation;
 use crate::check::{Answer, Checker, ClientView, Invariant, Nodes, Situation};
 use crate::clock::{MICROSECOND, TrueTime};
-use crate::history::{Answered, Asked, TokenName};
+use crate::history::{ReplyKind, RequestKind, TokenName};
 use crate::judge;
 use crate::judge::Grant;
 use crate::plan::{CLOCK_ORDER_GAP_MS, Plan, ResourceMode};
@@ -389,8 +389,9 @@ impl Attempt {
     /// Sets `awaits_all_nodes_until` to `client_time` if `answer` shows that a node has not
     /// accepted this attempt. A reader then has no reason to keep waiting for all nodes.
     pub(super) fn note_reply(&mut self, client_time: u64, answer: &Answer) {
-        let is_of_this_attempt = answer.asked == Asked::Acquire && self.token == Some(answer.token);
-        if is_of_this_attempt && answer.answered != Answered::Accepted {
+        let is_of_this_attempt =
+            answer.asked == RequestKind::Acquire && self.token == Some(answer.token);
+        if is_of_this_attempt && answer.answered != ReplyKind::Accepted {
             self.awaits_all_nodes_until = client_time;
         }
     }

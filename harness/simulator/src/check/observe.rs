@@ -14,7 +14,7 @@ use crate::check::attempt::Backoff;
 use crate::check::operation::Operation;
 use crate::check::{Checker, Situation};
 use crate::clock::TrueTime;
-use crate::history::{Answered, Asked, TokenName};
+use crate::history::{ReplyKind, RequestKind, TokenName};
 
 /// The checker's view of the nodes.
 pub trait Nodes {
@@ -43,11 +43,11 @@ pub(crate) struct Answer {
     pub(crate) node: usize,
     pub(crate) token: Token,
     /// The kind of the request.
-    pub(crate) asked: Asked,
-    /// Whether the request is a repair. If so, `asked` is `Asked::Acquire`.
+    pub(crate) asked: RequestKind,
+    /// Whether the request is a repair. If so, `asked` is `RequestKind::Acquire`.
     pub(crate) is_repair: bool,
     /// The kind of the reply.
-    pub(crate) answered: Answered,
+    pub(crate) answered: ReplyKind,
     /// The number of the request's message. Later requests have larger numbers.
     pub(crate) number: u32,
     /// When the request was sent, on the client's clock.
@@ -173,7 +173,7 @@ impl Checker {
         client: usize,
         now: TrueTime,
         client_time: u64,
-        (node, kind): (usize, Asked),
+        (node, kind): (usize, RequestKind),
         token: &Token,
         lease: Option<&Lease>,
     ) {
@@ -181,18 +181,18 @@ impl Checker {
         // round of an attempt) and extensions do not count towards it, because the client cannot
         // predict their number.
         match kind {
-            Asked::Acquire => {
+            RequestKind::Acquire => {
                 self.clients[client].cleanup.note_acquire(node, token, client_time);
                 self.charge_to_budget(client, now, token);
                 self.observe_attempt(client, now, client_time, token);
             }
-            Asked::Release => {
+            RequestKind::Release => {
                 self.observe_release_request(client, now, node, token);
                 self.check_released_is_not_held(client, now, token, lease);
             }
-            Asked::Connect => self.charge_to_budget(client, now, token),
-            Asked::Seal => self.observe_seal(client, client_time, token),
-            Asked::Extend => {}
+            RequestKind::Connect => self.charge_to_budget(client, now, token),
+            RequestKind::Seal => self.observe_seal(client, client_time, token),
+            RequestKind::Extend => {}
         }
     }
 

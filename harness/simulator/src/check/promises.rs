@@ -14,7 +14,7 @@ use redlatch_core::{Loss, Token};
 use crate::check::limits::ROUNDING_SLACK;
 use crate::check::{Answer, Checker, ClientView, Invariant, Situation, format_ms};
 use crate::clock::TrueTime;
-use crate::history::{Answered, Asked};
+use crate::history::{ReplyKind, RequestKind};
 use crate::plan::MAX_NODES;
 
 /// The nodes' promises for one token.
@@ -96,13 +96,13 @@ impl Checker {
         promise.advance_probation(answer, view.limits.validity);
 
         match (answer.asked, answer.answered) {
-            (_, Answered::Accepted) if is_on_probation || answer.is_repair => {}
-            (Asked::Acquire | Asked::Extend, Answered::Accepted) => {
+            (_, ReplyKind::Accepted) if is_on_probation || answer.is_repair => {}
+            (RequestKind::Acquire | RequestKind::Extend, ReplyKind::Accepted) => {
                 promise.renew(answer.sent, view.limits.validity);
             }
             // A rejected seal or extension means that the key is gone. An accepted seal is ignored:
             // it only raises the fence, and promises nothing.
-            (Asked::Seal | Asked::Extend, Answered::Rejected) => {
+            (RequestKind::Seal | RequestKind::Extend, ReplyKind::Rejected) => {
                 promise.withdraw(client_time);
                 self.check_rejected_holder(client, now, client_time, answer.node);
             }
@@ -249,14 +249,16 @@ impl Promise {
         }
 
         match (answer.asked, answer.answered) {
-            (Asked::Acquire, Answered::Accepted) if answer.is_repair => probation.has_token = true,
-            (Asked::Extend, Answered::Accepted) => {
+            (RequestKind::Acquire, ReplyKind::Accepted) if answer.is_repair => {
+                probation.has_token = true
+            }
+            (RequestKind::Extend, ReplyKind::Accepted) => {
                 probation.has_token = true;
                 if let Some(trial) = &mut probation.trial {
                     trial.sent_at = Some(answer.sent);
                 }
             }
-            (Asked::Extend, Answered::Rejected) => *probation = Probation::default(),
+            (RequestKind::Extend, ReplyKind::Rejected) => *probation = Probation::default(),
             _ => {}
         }
         self.end_probation_if_passed(validity);

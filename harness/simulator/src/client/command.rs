@@ -14,7 +14,7 @@ use redlatch_core::{Op, Reply, Standing, Token};
 use redlatch_node::{Node, Value, WallMillis, correct_proposal, encode, no_listener};
 
 use crate::client::variation::BYSTANDER;
-use crate::history::Asked;
+use crate::history::RequestKind;
 use crate::system::{Request, asked, is_poll};
 
 /// The status codes of the scripts.
@@ -57,10 +57,10 @@ impl Command {
 }
 
 impl Request for Command {
-    fn asked(&self) -> Asked {
+    fn asked(&self) -> RequestKind {
         match self.kind {
             Kind::Lock(op) => asked(&op),
-            Kind::Connect(_) => Asked::Connect,
+            Kind::Connect(_) => RequestKind::Connect,
         }
     }
 

@@ -159,7 +159,7 @@ impl Connection {
         &mut self,
         command: &Command,
         reply: &Reply,
-        bugs: &mut AnswerBugs,
+        bugs: &mut ReplyBugs,
     ) -> bool {
         let Some(pending) = self.pipeline.pop() else { return false };
 
@@ -192,7 +192,7 @@ impl Connection {
         self.is_subscribed |= confirms_subscription(answer);
     }
 
-    fn send_batch_answers(&mut self, bugs: &AnswerBugs) {
+    fn send_batch_answers(&mut self, bugs: &ReplyBugs) {
         let mut answers = std::mem::take(&mut self.batch_answers);
         bugs.distort_batch(&mut answers);
         self.socket.send(&Value::Array(answers).encode());
@@ -304,19 +304,19 @@ impl Pipeline {
 /// The client has no switches for bugs, so the simulated servers send the wrong command's RESP
 /// bytes instead.
 #[derive(Default)]
-pub(super) struct AnswerBugs {
+pub(super) struct ReplyBugs {
     bug: Option<Bug>,
     latest_acquire_answer: Option<Vec<u8>>,
 }
 
-impl AnswerBugs {
+impl ReplyBugs {
     pub(super) fn new(bug: Option<Bug>) -> Self {
         Self { bug, latest_acquire_answer: None }
     }
 
     /// Returns the RESP bytes that the client gets for `op`. `answer` holds the correct bytes.
     fn distort_answer(&mut self, op: &Op, answer: Vec<u8>) -> Vec<u8> {
-        if self.bug == Some(Bug::SwappedAnswers) && matches!(op, Op::Acquire { .. }) {
+        if self.bug == Some(Bug::SwappedReplies) && matches!(op, Op::Acquire { .. }) {
             let previous = self.latest_acquire_answer.replace(answer.clone());
             return previous.unwrap_or(answer);
         }

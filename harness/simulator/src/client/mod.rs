@@ -47,7 +47,7 @@ pub enum Bug {
     /// A renewed lease counts from when the nodes replied, not from when the commands were sent.
     LateRenewal,
     /// Each acquire command gets the reply to the previous one.
-    SwappedAnswers,
+    SwappedReplies,
     /// Each command in a batch gets the reply to the previous one.
     ShiftedBatches,
 }
@@ -55,7 +55,7 @@ pub enum Bug {
 impl Bug {
     /// Every bug.
     pub const ALL: [Self; 4] =
-        [Self::ForgottenRelease, Self::LateRenewal, Self::SwappedAnswers, Self::ShiftedBatches];
+        [Self::ForgottenRelease, Self::LateRenewal, Self::SwappedReplies, Self::ShiftedBatches];
 }
 
 /// The client for Rust, and the model of its nodes.

@@ -8,7 +8,7 @@ use redlatch_node::{Nonce, Value, reservation};
 
 use super::Bug;
 use super::command::Command;
-use super::connection::{AnswerBugs, Connection, Reaction};
+use super::connection::{Connection, Reaction, ReplyBugs};
 use super::machine::Machine;
 use super::tokens::Tokens;
 use crate::system::Outbox;
@@ -23,7 +23,7 @@ const NONCE_DIGITS: usize = 32;
 pub(super) struct Servers {
     /// How many nodes are a majority.
     majority: usize,
-    bugs: AnswerBugs,
+    bugs: ReplyBugs,
     connections: Vec<Connection>,
     /// How many connections have been opened.
     opened_count: u32,
@@ -32,7 +32,7 @@ pub(super) struct Servers {
 
 impl Servers {
     pub(super) fn new(majority: usize, bug: Option<Bug>) -> Self {
-        Self { majority, bugs: AnswerBugs::new(bug), ..Self::default() }
+        Self { majority, bugs: ReplyBugs::new(bug), ..Self::default() }
     }
 
     /// Closes the connections that have no subscription, and have been idle for `MAX_IDLE`.

@@ -17,7 +17,7 @@ pub(crate) const MAX_NODES: usize = 5;
 pub(crate) const MAX_CLIENTS: usize = 3;
 
 /// The value of `Bounds::quarantine_ticks` for a quarantine that never ends.
-pub(crate) const FOR_GOOD: u8 = u8::MAX;
+pub(crate) const FOREVER: u8 = u8::MAX;
 /// The maximum number of grants whose fences a model remembers.
 pub(crate) const MAX_GRANTS: usize = 6;
 

@@ -58,7 +58,7 @@ pub(crate) mod story;
 mod visited;
 
 #[cfg(feature = "bugs")]
-pub(crate) use bounds::FOR_GOOD;
+pub(crate) use bounds::FOREVER;
 pub use bounds::{Bounds, BoundsError, Fences, Keep, Reductions, Time};
 pub use explore::{Budget, Outcome, explore};
 #[cfg(feature = "bugs")]

@@ -7,7 +7,7 @@ use redlatch_node::{
     Cell, Key, Nonce, Notified, WallMillis, is_reservation, no_listener, reservation,
 };
 
-use super::bounds::{FOR_GOOD, Keep, MARGIN_MS, MAX_CLIENTS, TICK_MS};
+use super::bounds::{FOREVER, Keep, MARGIN_MS, MAX_CLIENTS, TICK_MS};
 use super::dissect::{Dissector, NODE_EPOCH, TimeFrame};
 use crate::system::{CoreRequest, ModelNode};
 
@@ -160,7 +160,7 @@ impl<Node: ModelNode> NodeState<Node> {
     pub(crate) fn tick(&self) -> Self {
         let mut next = *self;
         next.quarantine = match self.quarantine {
-            FOR_GOOD => FOR_GOOD,
+            FOREVER => FOREVER,
             ticks => ticks.saturating_sub(1),
         };
         // Stop the clock before the key's expiry time, so that only `expired` removes the key.

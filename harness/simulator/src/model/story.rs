@@ -15,7 +15,7 @@ use super::node::FOREIGN_CLIENT;
 use super::space::{Cache, ClientEntry, InternedAction, Space, State, Step};
 use crate::check::Invariant;
 use crate::clock::TrueTime;
-use crate::history::{Answered, Asked, History, Process, TokenName, What, answer_of};
+use crate::history::{History, Process, ReplyKind, RequestKind, TokenName, What, answer_of};
 use crate::system::{ModelClient, ModelNode, Request as _};
 
 /// The time between two steps in the history of a [`Story`].
@@ -577,7 +577,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
         let command = command_name(message.request().asked());
         self.record(
             Process::Client(client),
-            What::Answer { message: number, answered: Answered::Unknown },
+            What::Reply { message: number, answered: ReplyKind::Unknown },
             format_args!("gets an error for its {command} to n{}", message.node),
         );
     }
@@ -594,7 +594,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
         let answer = reply_text(answered, fence);
         self.record(
             Process::Client(client),
-            What::Answer { message: number, answered },
+            What::Reply { message: number, answered },
             format_args!("gets the reply of n{node} to {command}: {answer}"),
         );
     }
@@ -676,23 +676,23 @@ fn remove_one(keys: &mut Vec<RequestKey>, key: RequestKey) -> bool {
     true
 }
 
-const fn command_name(asked: Asked) -> &'static str {
+const fn command_name(asked: RequestKind) -> &'static str {
     match asked {
-        Asked::Acquire => "acquire",
-        Asked::Seal => "seal",
-        Asked::Extend => "extend",
-        Asked::Release => "release",
-        Asked::Connect => "connect",
+        RequestKind::Acquire => "acquire",
+        RequestKind::Seal => "seal",
+        RequestKind::Extend => "extend",
+        RequestKind::Release => "release",
+        RequestKind::Connect => "connect",
     }
 }
 
 /// Returns the words that follow "answers". `fence` is 0 if the reply has no fencing token.
-fn reply_text(answered: Answered, fence: u64) -> String {
+fn reply_text(answered: ReplyKind, fence: u64) -> String {
     let answer = match answered {
-        Answered::Accepted => "accepted",
-        Answered::Rejected => "rejected",
-        Answered::Unknown => "an error",
-        Answered::Quarantined => "that it does not vote",
+        ReplyKind::Accepted => "accepted",
+        ReplyKind::Rejected => "rejected",
+        ReplyKind::Unknown => "an error",
+        ReplyKind::Quarantined => "that it does not vote",
     };
     if fence > 0 { format!("{answer}, fence {fence}") } else { answer.to_owned() }
 }

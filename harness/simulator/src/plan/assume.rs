@@ -124,7 +124,7 @@ fn is_unsafe_clock_fault(shape: &Shape, fault: &Fault) -> bool {
 
 /// Returns `true` if `fault` makes a node lose acknowledged writes.
 fn loses_node_data(fault: &Fault) -> bool {
-    fault.kind.is_forgetful() && targets_nodes(fault)
+    fault.kind.loses_data() && targets_nodes(fault)
 }
 
 /// Returns `true` if `fault` rolls a node back to older data, as opposed to deleting data.

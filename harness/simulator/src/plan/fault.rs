@@ -344,7 +344,7 @@ impl FaultKind {
 
     /// Returns whether the fault acts on links between clients and nodes.
     #[must_use]
-    pub const fn is_of_links(&self) -> bool {
+    pub const fn affects_links(&self) -> bool {
         matches!(
             self,
             Self::Cut { .. }
@@ -359,7 +359,7 @@ impl FaultKind {
     }
 
     /// Returns whether the fault makes a node lose data that it has acknowledged.
-    pub(crate) const fn is_forgetful(&self) -> bool {
+    pub(crate) const fn loses_data(&self) -> bool {
         matches!(
             self,
             Self::Crash { keep: Keep::Synced | Keep::Nothing }

@@ -282,7 +282,7 @@ impl Shape {
     }
 
     /// Checks that the simulator can run this shape.
-    pub(crate) fn checked(&self) -> Result<(), PlanError> {
+    pub(crate) fn validate(&self) -> Result<(), PlanError> {
         check_range("nodes", self.nodes.into(), MAX_NODES)?;
         check_range("clients", self.clients.into(), MAX_CLIENTS)?;
         check_range("resources", self.resources.into(), MAX_RESOURCES)?;

@@ -34,7 +34,7 @@ fn simpler_shapes(plan: &Plan, candidates: &mut Vec<Plan>) {
     let mut add = |change: &dyn Fn(&mut Shape)| {
         let mut candidate = plan.clone();
         change(&mut candidate.shape);
-        if candidate.shape != plan.shape && candidate.shape.checked().is_ok() {
+        if candidate.shape != plan.shape && candidate.shape.validate().is_ok() {
             candidates.push(candidate);
         }
     };

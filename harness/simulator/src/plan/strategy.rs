@@ -41,7 +41,7 @@ impl Strategy for Plans {
 }
 
 fn simpler_and_valid(plan: &Plan) -> Vec<Plan> {
-    simpler(plan).into_iter().filter(|candidate| candidate.checked().is_ok()).collect()
+    simpler(plan).into_iter().filter(|candidate| candidate.validate().is_ok()).collect()
 }
 
 /// A greedy shrinker: it tries each value that is one step simpler, and continues from the first

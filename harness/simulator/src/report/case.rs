@@ -112,7 +112,7 @@ impl Shape {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// The processes that the fault targets.
-    pub who: Vec<Process>,
+    pub targets: Vec<Process>,
     /// A description in a few words: `n1: crash, all lost`.
     pub text: String,
     /// The effect on its targets.
@@ -138,6 +138,6 @@ impl Fault {
             }
         };
 
-        Self { who: processes, text: format!("{target}: {kind}"), effect: kind.effect() }
+        Self { targets: processes, text: format!("{target}: {kind}"), effect: kind.effect() }
     }
 }

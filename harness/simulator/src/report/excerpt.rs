@@ -192,10 +192,10 @@ impl Topic {
             | What::Released { .. }
             | What::Sent { .. }
             | What::Executed { .. }
-            | What::Answer { .. }
+            | What::Reply { .. }
             | What::Dropped { .. }
             | What::Fence { .. }
-            | What::Calls { .. }
+            | What::Reserved { .. }
             | What::Notified { .. }
             | What::Read { .. }
             | What::Written { .. }

@@ -29,7 +29,7 @@ pub struct Outcome {
     /// The duration of the run.
     pub elapsed: Duration,
     /// The verdict on the scenario.
-    pub told: CaseResult,
+    pub result: CaseResult,
     /// The files to attach to the test case.
     pub attachments: Vec<PathBuf>,
 }
@@ -78,7 +78,7 @@ impl Outcome {
             tier: case.tier.clone(),
             name: case.title.clone(),
             elapsed: case.elapsed,
-            told: result,
+            result,
             attachments,
         }
     }
@@ -97,7 +97,7 @@ impl Outcome {
     }
 
     fn status(&self) -> TestCaseStatus {
-        match &self.told {
+        match &self.result {
             CaseResult::Valid => TestCaseStatus::success(),
             CaseResult::Violated { invariant, story, replay } => {
                 let mut status = TestCaseStatus::non_success(NonSuccessKind::Failure);

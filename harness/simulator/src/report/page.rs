@@ -113,5 +113,5 @@ fn fault_json(fault: &Fault) -> serde_json::Value {
         Effect::Moment => "moment",
         Effect::Lasts => "lasts",
     };
-    json!({ "who": fault.who, "text": fault.text, "effect": effect })
+    json!({ "who": fault.targets, "text": fault.text, "effect": effect })
 }

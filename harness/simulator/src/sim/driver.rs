@@ -8,7 +8,7 @@
 use redlatch_core::{Event, Instant, Lease};
 
 use crate::check::{Handled, Situation};
-use crate::history::{Asked, TokenName, What};
+use crate::history::{RequestKind, TokenName, What};
 use crate::sim::world::World;
 use crate::system::{Client, Input, Outbox, Request, System};
 
@@ -87,8 +87,8 @@ impl<S: System> World<'_, S> {
         out: &Outbox<S::Request>,
     ) {
         let mut requests = out.requests.iter().map(|(_, request)| request);
-        let new_attempt =
-            requests.find(|request| request.asked() == Asked::Acquire && !request.is_repair());
+        let new_attempt = requests
+            .find(|request| request.asked() == RequestKind::Acquire && !request.is_repair());
 
         let process = &mut self.clients[client];
         match (handled, new_attempt) {
@@ -123,7 +123,7 @@ impl<S: System> World<'_, S> {
                     lease,
                 );
             }
-            if asked == Asked::Extend {
+            if asked == RequestKind::Extend {
                 self.checker.observe_extension(client, node, &token, self.next_message);
             }
             if request.is_poll() {

@@ -11,7 +11,7 @@ use redlatch_node::{Guard, Nonce, Notified, is_reservation, reservation};
 
 use crate::check::Situation;
 use crate::dice::RandomBits;
-use crate::history::{Asked, TokenName, What};
+use crate::history::{RequestKind, TokenName, What};
 use crate::sim::node::ScriptRun;
 use crate::sim::process::SimClient;
 use crate::sim::world::World;
@@ -53,7 +53,7 @@ impl<S: System> World<'_, S> {
 
         let before = self.snapshot(node, resource);
         let is_repeated_acquire =
-            request.asked() == Asked::Acquire && before.owner == Some(request.token());
+            request.asked() == RequestKind::Acquire && before.owner == Some(request.token());
 
         let faults = self.draw_script_faults(node, random);
         let reply = self.run_script(node, resource, request, faults);
@@ -212,14 +212,23 @@ impl<S: System> World<'_, S> {
     }
 
     /// Records in the coverage when a release arrives before the acquire that it should undo.
-    fn cover_overtaking_release(&mut self, client: usize, node: usize, asked: Asked, token: Token) {
+    fn cover_overtaking_release(
+        &mut self,
+        client: usize,
+        node: usize,
+        asked: RequestKind,
+        token: Token,
+    ) {
         let link = &mut self.links[client][node];
         match asked {
-            Asked::Release => link.released = Some(token),
-            Asked::Acquire if link.released == Some(token) => {
+            RequestKind::Release => link.released = Some(token),
+            RequestKind::Acquire if link.released == Some(token) => {
                 self.checker.cover(Situation::ReleaseOvertook);
             }
-            Asked::Acquire | Asked::Seal | Asked::Extend | Asked::Connect => {}
+            RequestKind::Acquire
+            | RequestKind::Seal
+            | RequestKind::Extend
+            | RequestKind::Connect => {}
         }
     }
 }

@@ -9,7 +9,7 @@
 
 use crate::check::Situation;
 use crate::clock::{MICROSECOND, NEVER, TrueTime};
-use crate::history::{Asked, Process, What};
+use crate::history::{Process, RequestKind, What};
 use crate::plan::{Direction, Fault, FaultKind, MAX_RESOURCES, Target};
 use crate::sim::link::Impairment;
 use crate::sim::world::{Due, World, clock_reading};
@@ -49,7 +49,7 @@ impl<S: System> World<'_, S> {
         for client in (0..self.clients.len()).filter(|&client| fault.target.is_client(client)) {
             self.begin_client_fault(client, &fault);
         }
-        if fault.kind.is_of_links() {
+        if fault.kind.affects_links() {
             self.impair_links();
         }
     }
@@ -67,7 +67,7 @@ impl<S: System> World<'_, S> {
         for client in (0..self.clients.len()).filter(|&client| target.is_client(client)) {
             self.end_client_fault(client, kind);
         }
-        if kind.is_of_links() {
+        if kind.affects_links() {
             self.impair_links();
         }
     }
@@ -75,10 +75,10 @@ impl<S: System> World<'_, S> {
     /// Records for the coverage what `fault` interrupts, because a fault in an idle world tests
     /// little.
     fn record_fault_coverage(&mut self, fault: &Fault) {
-        if self.is_in_transit(Asked::Extend) {
+        if self.is_in_transit(RequestKind::Extend) {
             self.checker.cover(Situation::ExtensionHit);
         }
-        if self.is_in_transit(Asked::Acquire) {
+        if self.is_in_transit(RequestKind::Acquire) {
             self.checker.cover(Situation::AcquireHit);
         }
 
@@ -90,7 +90,7 @@ impl<S: System> World<'_, S> {
     }
 
     /// Returns `true` if a request of this kind, or its reply, is in flight.
-    fn is_in_transit(&self, asked: Asked) -> bool {
+    fn is_in_transit(&self, asked: RequestKind) -> bool {
         self.schedule
             .pending()
             .any(|due| matches!(due, Due::Message(message) if message.asked == asked))

@@ -13,7 +13,7 @@ use redlatch_core::Token;
 
 use crate::clock::TrueTime;
 use crate::dice::{RandomBits, RandomPart};
-use crate::history::{Asked, TokenName};
+use crate::history::{RequestKind, TokenName};
 use crate::sim::stage::Stage;
 use crate::sim::world::{World, topic};
 use crate::system::System;
@@ -232,7 +232,7 @@ impl Identity {
     pub(super) fn of_request(
         client: usize,
         node: usize,
-        kind: Asked,
+        kind: RequestKind,
         ordinal: u16,
         token: TokenName,
     ) -> Self {

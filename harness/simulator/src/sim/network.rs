@@ -8,7 +8,7 @@ use redlatch_core::Reply;
 use redlatch_node::{Nonce, reservation};
 
 use crate::check::{Answer, Handled, Situation};
-use crate::history::{Answered, Asked, TokenName, What, answer_of};
+use crate::history::{ReplyKind, RequestKind, TokenName, What, answer_of};
 use crate::sim::link::{Identity, Trip};
 use crate::sim::stage::Stage;
 use crate::sim::world::{Due, World};
@@ -18,7 +18,7 @@ use crate::system::{Client, Input, Request, System};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Message<R> {
     request: R,
-    pub(super) asked: Asked,
+    pub(super) asked: RequestKind,
     /// The node's response, once there is one.
     response: Option<Response>,
     /// The message's number in the history.
@@ -237,7 +237,7 @@ impl<S: System> World<'_, S> {
         let token = request.token();
         let is_duplicated = message.duplicated_by.is_some();
         let (answered, _) = answer_of(&response.to_reply());
-        self.note_client(client, What::Answer { message: message.number, answered });
+        self.note_client(client, What::Reply { message: message.number, answered });
 
         let is_denied = self.call_lock(client, |lock, now, out| match response {
             // The lock returns whether it recognizes the denial, as opposed to just any error.
@@ -286,7 +286,8 @@ impl<S: System> World<'_, S> {
     /// the client has discarded the reply, or has stopped waiting for it. The client then cannot
     /// know that its acquire has set the key.
     fn excuse_unknown_key(&mut self, client: usize, answer: &Answer) {
-        let may_have_key = answer.asked == Asked::Acquire && answer.answered != Answered::Rejected;
+        let may_have_key =
+            answer.asked == RequestKind::Acquire && answer.answered != ReplyKind::Rejected;
         // Only a client with connections is excused, because closing a connection loses its
         // replies.
         if self.settings.environment.has_connections && may_have_key {
@@ -300,8 +301,7 @@ impl<S: System> World<'_, S> {
     /// behind them.
     pub(super) fn notify(&mut self, node: usize, client: usize, nonce: Nonce) {
         let token = waiter_name(&nonce);
-        // `Calls` is the history's event for sending a notification.
-        self.note_node(node, What::Calls { token });
+        self.note_node(node, What::Reserved { token });
 
         let waiter = &mut self.clients[client];
         waiter.notifications[node] += 1;

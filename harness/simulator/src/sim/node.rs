@@ -7,7 +7,7 @@ use redlatch_core::{Reply, Token};
 
 use crate::check::{Nodes, first_time};
 use crate::clock::{Clock, MILLISECOND, SECOND, TrueTime};
-use crate::history::Asked;
+use crate::history::RequestKind;
 use crate::plan::{Keep, MAX_NODES, MAX_RESOURCES};
 use crate::system::{Node, Request};
 use redlatch_node::{Guard, Notify, WallMillis};
@@ -124,7 +124,7 @@ impl<N: Node> SimNode<N> {
     {
         let wall = self.wall(now);
         if let Some(quarantine_ms) = quarantine_ms
-            && request.asked() == Asked::Acquire
+            && request.asked() == RequestKind::Acquire
             && let Err(reply) = self.data.guard.check(wall, self.run_id, quarantine_ms)
         {
             return reply;
@@ -141,7 +141,7 @@ impl<N: Node> SimNode<N> {
                 // `apply` always runs to the end, so emulate the abort by undoing the last write:
                 // an acquire keeps its fence number, but loses its new key. Other requests take
                 // full effect.
-                if request.asked() == Asked::Acquire && !had_owner {
+                if request.asked() == RequestKind::Acquire && !had_owner {
                     cell.drop_key();
                 }
                 Reply::Unknown

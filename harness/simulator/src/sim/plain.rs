@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redlatch_core::{Reply, Token, Ttl};
 
-use crate::history::Asked;
+use crate::history::RequestKind;
 use crate::system::{Node, Request};
 use redlatch_node::{Cell, Key, Notify, WallMillis};
 
@@ -48,11 +48,11 @@ pub enum PlainRequest {
 }
 
 impl Request for PlainRequest {
-    fn asked(&self) -> Asked {
+    fn asked(&self) -> RequestKind {
         match self {
-            Self::SetIfFree { .. } | Self::Set { .. } => Asked::Acquire,
-            Self::ExpireIfMine { .. } => Asked::Extend,
-            Self::DeleteIfMine { .. } | Self::Delete { .. } => Asked::Release,
+            Self::SetIfFree { .. } | Self::Set { .. } => RequestKind::Acquire,
+            Self::ExpireIfMine { .. } => RequestKind::Extend,
+            Self::DeleteIfMine { .. } | Self::Delete { .. } => RequestKind::Release,
         }
     }
 

@@ -12,7 +12,7 @@ use crate::sim::worker::Worker;
 use crate::sim::world::{Due, World};
 use crate::system::{Client, Input, System};
 
-/// The number of variants of `history::Asked`.
+/// The number of variants of `history::RequestKind`.
 const REQUEST_KINDS: usize = 5;
 
 /// A client's process.

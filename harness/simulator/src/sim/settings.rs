@@ -84,7 +84,7 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn new(plan: &Plan, system: &impl System) -> Result<Self, PlanError> {
-        plan.checked()?;
+        plan.validate()?;
         let shape = &plan.shape;
         let Shape { network, work, .. } = shape;
         let environment = system.environment();

@@ -15,7 +15,7 @@ use redlatch_core::{
 };
 use redlatch_node::{Cell, Nonce};
 
-use crate::history::Asked;
+use crate::history::RequestKind;
 use crate::system::{Client, CoreRequest, Input, Outbox, Request, System};
 
 /// A session keeps the driver's error for each failed command. Simulated errors have no content.
@@ -430,8 +430,8 @@ impl PlantedSession {
     }
 
     /// Handles any other failure of a command.
-    fn handle_error(&mut self, now: Instant, id: CommandId, command_kind: Asked) {
-        if self.bug == SessionBug::OneRelease && command_kind == Asked::Release {
+    fn handle_error(&mut self, now: Instant, id: CommandId, command_kind: RequestKind) {
+        if self.bug == SessionBug::OneRelease && command_kind == RequestKind::Release {
             // Hide the error, so that the session does not retry the release.
             self.session.handle_reply(now, id, Reply::Accepted { fence: None });
             return;

@@ -9,7 +9,7 @@ use redlatch_core::{
 };
 use redlatch_node::{Cell, Nonce, Notify, Readers, WallMillis, correct_proposal};
 
-use crate::history::Asked;
+use crate::history::RequestKind;
 use crate::plan::FENCE_RETENTION_MS;
 use crate::system::{Client, Input, Node, Outbox, Request, System};
 
@@ -65,7 +65,7 @@ impl CoreRequest {
 }
 
 impl Request for CoreRequest {
-    fn asked(&self) -> Asked {
+    fn asked(&self) -> RequestKind {
         asked(&self.op)
     }
 
@@ -87,15 +87,15 @@ impl Request for CoreRequest {
 }
 
 /// Classifies `op` for the checker and the history.
-pub(crate) fn asked(op: &Op) -> Asked {
+pub(crate) fn asked(op: &Op) -> RequestKind {
     match op {
-        Op::Acquire { .. } => Asked::Acquire,
-        Op::Seal { .. } => Asked::Seal,
-        Op::Extend { .. } => Asked::Extend,
+        Op::Acquire { .. } => RequestKind::Acquire,
+        Op::Seal { .. } => RequestKind::Seal,
+        Op::Extend { .. } => RequestKind::Extend,
         // A peek only queries whether it is a waiter's turn. `Connect` stands for every request
         // that changes no lock.
-        Op::Release { .. } if waiting(op) == Some(Waiting::Peeks) => Asked::Connect,
-        Op::Release { .. } => Asked::Release,
+        Op::Release { .. } if waiting(op) == Some(Waiting::Peeks) => RequestKind::Connect,
+        Op::Release { .. } => RequestKind::Release,
     }
 }
 

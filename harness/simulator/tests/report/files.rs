@@ -86,11 +86,11 @@ fn a_violation_is_a_failure_that_says_what_and_how_to_see_it_again() {
 
 #[test]
 fn a_run_is_one_suite_with_a_case_for_each_scenario() {
-    let outcome = |name: &str, told| Outcome {
+    let outcome = |name: &str, result| Outcome {
         tier: "bugs".to_owned(),
         name: name.to_owned(),
         elapsed: Duration::from_millis(1_500),
-        told,
+        result,
         attachments: Vec::new(),
     };
     let why = "an extension was never hit in mid-flight".to_owned();

@@ -126,7 +126,7 @@ pub(crate) fn evil_case(evil: &str) -> Case {
     case.commit = Some(evil.to_owned());
     case.plan = Some(evil.to_owned());
     case.shape.faults =
-        vec![Fault { who: Vec::new(), text: evil.to_owned(), effect: Effect::Lasts }];
+        vec![Fault { targets: Vec::new(), text: evil.to_owned(), effect: Effect::Lasts }];
     if let Some(violation) = &mut case.violation {
         evil.clone_into(&mut violation.story);
         violation.client = None;

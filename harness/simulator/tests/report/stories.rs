@@ -1,7 +1,7 @@
 //! Small handwritten histories, whose reports are fully predictable.
 
 use redlatch_simulator::check::{Invariant, Violation};
-use redlatch_simulator::history::{Answered, Asked, History, Process, TokenName, What};
+use redlatch_simulator::history::{History, Process, ReplyKind, RequestKind, TokenName, What};
 use redlatch_simulator::internal::STEP;
 use redlatch_simulator::plan::{Plan, Profile};
 use redlatch_simulator::report::{Axis, Case, Effect, Fault, Shape};
@@ -37,7 +37,7 @@ impl Story {
     }
 
     /// Records that a message is sent, and returns its number.
-    pub(crate) fn send(&mut self, at: u64, token: TokenName, asked: Asked, node: u8) -> u32 {
+    pub(crate) fn send(&mut self, at: u64, token: TokenName, asked: RequestKind, node: u8) -> u32 {
         self.messages += 1;
         let message = self.messages;
         let sent = What::Sent { message, node, asked, token, copy: 0 };
@@ -50,15 +50,15 @@ impl Story {
         let fence = 1_790_000_000_000_500 + u64::from(token.client);
         self.node(at, node, What::Key { resource: 0, owner: Some(token), until })
             .node(at, node, What::Fence { resource: 0, fence })
-            .node(at, node, executed(message, Asked::Acquire, Answered::Accepted, fence));
+            .node(at, node, executed(message, RequestKind::Acquire, ReplyKind::Accepted, fence));
     }
 
-    pub(crate) fn answer(&mut self, at: u64, client: u8, message: u32, answered: Answered) {
-        self.client(at, client, What::Answer { message, answered });
+    pub(crate) fn answer(&mut self, at: u64, client: u8, message: u32, answered: ReplyKind) {
+        self.client(at, client, What::Reply { message, answered });
     }
 }
 
-pub(crate) fn executed(message: u32, asked: Asked, answered: Answered, fence: u64) -> What {
+pub(crate) fn executed(message: u32, asked: RequestKind, answered: ReplyKind, fence: u64) -> What {
     What::Executed { message, asked, answered, fence }
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn shape(nodes: usize, clients: usize) -> Shape {
 }
 
 fn fault(who: Process, text: &str, effect: Effect) -> Fault {
-    Fault { who: vec![who], text: text.to_owned(), effect }
+    Fault { targets: vec![who], text: text.to_owned(), effect }
 }
 
 /// Returns a case in which only n0 still has the key of the holder c1. Node n1 is flushed. On n2,
@@ -76,22 +76,23 @@ fn fault(who: Process, text: &str, effect: Effect) -> Fault {
 pub(crate) fn unbacked() -> Case {
     let mut story = Story::new();
     story.client(10 * MS, 0, What::Acquire { resource: 0, acquire: 1 });
-    let late = story.send(10 * MS, C0, Asked::Release, 2);
+    let late = story.send(10 * MS, C0, RequestKind::Release, 2);
     story.client(10 * MS, 0, What::Failed);
     story.client(12 * MS, 1, What::Acquire { resource: 0, acquire: 1 });
-    let sent: Vec<u32> = (0..3).map(|node| story.send(12 * MS, C1, Asked::Acquire, node)).collect();
+    let sent: Vec<u32> =
+        (0..3).map(|node| story.send(12 * MS, C1, RequestKind::Acquire, node)).collect();
     for (node, message) in (0..).zip(&sent) {
         story.gives((16 + u64::from(node)) * MS, node, *message, C1, 420 * MS);
     }
     for message in &sent[..2] {
-        story.answer(22 * MS, 1, *message, Answered::Accepted);
+        story.answer(22 * MS, 1, *message, ReplyKind::Accepted);
     }
     let granted = What::Granted { token: C1, fence: 1_790_000_000_000_501, until: 412 * MS };
     story.client(22 * MS, 1, granted);
     story.node(60 * MS, 1, What::FaultBegan { fault: 0 });
     story.node(60 * MS, 1, What::Key { resource: 0, owner: None, until: 0 });
     story.node(80 * MS, 2, What::Key { resource: 0, owner: None, until: 0 });
-    story.node(80 * MS, 2, executed(late, Asked::Release, Answered::Accepted, 0));
+    story.node(80 * MS, 2, executed(late, RequestKind::Release, ReplyKind::Accepted, 0));
     story.note(80 * MS, Process::Harness, What::Violated { invariant: Invariant::Witness });
     let mut shape = shape(3, 2);
     shape.faults.push(fault(Process::Node(1), "n1: flushed", Effect::Moment));
@@ -124,17 +125,18 @@ pub(crate) fn everything() -> Case {
         story.history.note(0, process, what);
     }
     story.client(MS, 0, What::Acquire { resource: 0, acquire: 1 });
-    let first = story.send(MS, C0, Asked::Acquire, 0);
-    let lost = story.send(MS, C0, Asked::Acquire, 1);
+    let first = story.send(MS, C0, RequestKind::Acquire, 0);
+    let lost = story.send(MS, C0, RequestKind::Acquire, 1);
     story.client(MS, 0, What::Dropped { message: lost, answer: false });
-    let mute = story.send(MS, C0, Asked::Acquire, 2);
-    let again = What::Sent { message: 99, node: 0, asked: Asked::Acquire, token: C0, copy: 1 };
+    let mute = story.send(MS, C0, RequestKind::Acquire, 2);
+    let again =
+        What::Sent { message: 99, node: 0, asked: RequestKind::Acquire, token: C0, copy: 1 };
     story.client(MS, 0, again);
     story.gives(2 * MS, 0, first, C0, 52 * MS);
     story.gives(2 * MS, 2, mute, C0, 52 * MS);
     story.node(2 * MS, 2, What::Dropped { message: mute, answer: true });
-    story.node(3 * MS, 0, executed(99, Asked::Acquire, Answered::Accepted, fence));
-    story.answer(3 * MS, 0, first, Answered::Accepted);
+    story.node(3 * MS, 0, executed(99, RequestKind::Acquire, ReplyKind::Accepted, fence));
+    story.answer(3 * MS, 0, first, ReplyKind::Accepted);
     story.client(4 * MS, 0, What::Retrying);
     story.client(5 * MS, 0, What::Granted { token: C0, fence, until: 50 * MS });
     story.client(6 * MS, 0, What::Extend);
@@ -158,7 +160,7 @@ pub(crate) fn everything() -> Case {
     story.node(22 * MS, 2, What::Fence { resource: 0, fence: 7 });
     story.note(25 * MS, Process::Harness, What::FaultEnded { fault: 1 });
     story.client(26 * MS, 0, What::Lost { token: C0 });
-    story.answer(27 * MS, 0, 99, Answered::Accepted);
+    story.answer(27 * MS, 0, 99, ReplyKind::Accepted);
     story.client(28 * MS, 1, What::Acquire { resource: 0, acquire: 1 });
     story.client(29 * MS, 1, What::Crashed);
     story.client(30 * MS, 1, What::Restarted);
@@ -185,9 +187,9 @@ pub(crate) fn everything() -> Case {
 pub(crate) fn untimed() -> Case {
     let mut story = Story::new();
     story.client(STEP, 0, What::Acquire { resource: 0, acquire: 1 });
-    let message = story.send(STEP, C0, Asked::Acquire, 0);
+    let message = story.send(STEP, C0, RequestKind::Acquire, 0);
     story.gives(2 * STEP, 0, message, C0, u64::MAX);
-    story.answer(3 * STEP, 0, message, Answered::Accepted);
+    story.answer(3 * STEP, 0, message, ReplyKind::Accepted);
     story.client(3 * STEP, 0, What::Granted { token: C0, fence: 1, until: u64::MAX });
     story.node(4 * STEP, 0, What::Key { resource: 0, owner: None, until: 0 });
     Case {
@@ -227,21 +229,22 @@ pub(crate) fn long(rounds: u64) -> Case {
         let token = TokenName { client, acquire, attempt: 1 };
         story.client(at, client, What::Acquire { resource: 0, acquire });
         let sent: Vec<u32> =
-            (0..nodes).map(|node| story.send(at, token, Asked::Acquire, node)).collect();
+            (0..nodes).map(|node| story.send(at, token, RequestKind::Acquire, node)).collect();
         for (node, message) in (0..).zip(&sent) {
             story.gives(at + MS + u64::from(node), node, *message, token, at + 100 * MS);
         }
         for message in &sent {
-            story.answer(at + 2 * MS, client, *message, Answered::Accepted);
+            story.answer(at + 2 * MS, client, *message, ReplyKind::Accepted);
         }
         let granted = What::Granted { token, fence: round + 1, until: at + 90 * MS };
         story.client(at + 2 * MS, client, granted);
         story.client(at + 5 * MS, client, What::Release);
-        let sent: Vec<u32> =
-            (0..nodes).map(|node| story.send(at + 5 * MS, token, Asked::Release, node)).collect();
+        let sent: Vec<u32> = (0..nodes)
+            .map(|node| story.send(at + 5 * MS, token, RequestKind::Release, node))
+            .collect();
         for (node, message) in (0..).zip(&sent) {
             story.node(at + 6 * MS, node, What::Key { resource: 0, owner: None, until: 0 });
-            let done = executed(*message, Asked::Release, Answered::Accepted, 0);
+            let done = executed(*message, RequestKind::Release, ReplyKind::Accepted, 0);
             story.node(at + 6 * MS, node, done);
         }
     }

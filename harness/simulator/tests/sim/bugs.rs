@@ -19,7 +19,7 @@ fn is_found(id: &str) {
             assert!(!story.history.events().is_empty());
             assert!(story.history.events().is_sorted_by_key(|event| event.time));
         }
-        Evidence::Counterexample(found) => assert!(found.plan.checked().is_ok()),
+        Evidence::Counterexample(found) => assert!(found.plan.validate().is_ok()),
     }
 }
 

@@ -10,7 +10,7 @@ use redlatch_node::{
     Cell, Command, Nonce, Notify, Readers, Value, WallMillis, correct_proposal, encode, resp,
 };
 use redlatch_simulator::check::{Invariant, Invariants};
-use redlatch_simulator::history::Asked;
+use redlatch_simulator::history::RequestKind;
 use redlatch_simulator::internal::Campaign;
 use redlatch_simulator::plan::{Plan, Profile};
 use redlatch_simulator::sim::{Client, Environment, Input, Node, Outbox, Request, System};
@@ -100,7 +100,9 @@ impl Sent {
 
     fn answer(&self, reply: &Reply) -> Vec<u8> {
         let value = match self.standing {
-            None => encode(&self.op, reply, self.time.filter(|_| self.asked() == Asked::Acquire)),
+            None => {
+                encode(&self.op, reply, self.time.filter(|_| self.asked() == RequestKind::Acquire))
+            }
             Some(Standing::Behind { ahead, remaining }) => {
                 Value::ints([1, ahead.into(), remaining.map_or(-1, |it| it.as_millis() as i64)])
             }
@@ -111,13 +113,13 @@ impl Sent {
 }
 
 impl Request for Sent {
-    fn asked(&self) -> Asked {
+    fn asked(&self) -> RequestKind {
         match self.op {
-            Op::Acquire { .. } => Asked::Acquire,
-            Op::Seal { .. } => Asked::Seal,
-            Op::Extend { .. } => Asked::Extend,
-            Op::Release { .. } if self.waiting() == Some(Waiting::Peeks) => Asked::Connect,
-            Op::Release { .. } => Asked::Release,
+            Op::Acquire { .. } => RequestKind::Acquire,
+            Op::Seal { .. } => RequestKind::Seal,
+            Op::Extend { .. } => RequestKind::Extend,
+            Op::Release { .. } if self.waiting() == Some(Waiting::Peeks) => RequestKind::Connect,
+            Op::Release { .. } => RequestKind::Release,
         }
     }
 
@@ -271,7 +273,7 @@ impl Driver {
         }
         stream.answered += 1;
         let mut bytes = sent.answer(reply);
-        if self.shifts && sent.asked() == Asked::Acquire {
+        if self.shifts && sent.asked() == RequestKind::Acquire {
             bytes = self.previous.replace(bytes.clone()).unwrap_or(bytes);
         }
         bytes.chunks(7).for_each(|piece| endpoint.handle_bytes(self.now, stream.id, piece));

@@ -48,7 +48,7 @@ fn every_drawn_plan_makes_a_world_within_its_profile() {
     for profile in Profile::ALL {
         for seed in seeds(affordable(20_000)) {
             let plan = Plan::draw(seed, profile);
-            assert_eq!(plan.checked(), Ok(()), "{plan}");
+            assert_eq!(plan.validate(), Ok(()), "{plan}");
         }
     }
 }

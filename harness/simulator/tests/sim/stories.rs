@@ -228,7 +228,7 @@ fn a_plan_that_breaks_more_than_its_profile_says_is_refused() {
     let refused = |kind, who| {
         let mut plan = Plan::calm(first_seed(), Synchronous);
         plan.faults.push(fault(1, 1, who, kind));
-        plan.checked().unwrap_err().to_string()
+        plan.validate().unwrap_err().to_string()
     };
     let forgets = refused(FaultKind::Crash { keep: Keep::Nothing }, Target::Node(0));
     assert!(forgets.contains("a node forgets, unguarded"), "{forgets}");

@@ -368,7 +368,7 @@ impl Results {
     /// Marks a run as finished. `files` become the attachments of its test case.
     pub(super) fn add_finished(&mut self, run: &FinishedRun, files: Option<&Files>) {
         let case = self.main_case(run, files);
-        self.finished.push(TestCase { told: run.result.clone(), ..case.clone() });
+        self.finished.push(TestCase { result: run.result.clone(), ..case.clone() });
         self.detailed.push(case);
         self.overlaps.extend(self.overlap_case(run));
         if Verdict::of(&run.result) != Verdict::Valid {
@@ -419,7 +419,7 @@ impl Results {
         let mut skipped = 0;
         let mut failed = 0;
         let mut unknown = 0;
-        for TestCase { told: result, .. } in &self.finished {
+        for TestCase { result, .. } in &self.finished {
             match result {
                 CaseResult::Valid => passed += 1,
                 CaseResult::Skipped { .. } => skipped += 1,
@@ -433,7 +433,7 @@ impl Results {
     }
 
     pub(super) fn has_conclusive_run(&self) -> bool {
-        let mut results = self.finished.iter().map(|case| &case.told);
+        let mut results = self.finished.iter().map(|case| &case.result);
         results.any(|result| Verdict::of(result) != Verdict::Unknown)
     }
 
@@ -452,7 +452,7 @@ impl Results {
         let mut case = TestCase::of(record, files);
         // Replace the verdict from `record`, which still includes failures that the baseline
         // accepts or that did not repeat.
-        case.told = run.result_with_output();
+        case.result = run.result_with_output();
         if self.subcommand == "live" {
             // Name the case after its scenario. CI tracks a test by its name, and the default name
             // would change with the library's version.

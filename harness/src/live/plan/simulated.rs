@@ -18,7 +18,7 @@ use redlatch_simulator::internal::{Nodes, World};
 
 use super::{Cue, Fault, First, MAX_RUN, Plan, Work};
 use crate::check::Invariants;
-use crate::history::{Answered, Event, Process, What};
+use crate::history::{Event, Process, ReplyKind, What};
 use crate::live::adapter::Ability;
 use crate::plan as sim;
 use crate::plan::{Direction, FaultKind, PlanError, Profile, Target};
@@ -171,13 +171,13 @@ fn with_strictest_profile(mut plan: sim::Plan) -> Result<sim::Plan, PlanError> {
     // The strictest profile comes first. `checked` fails if a fault contradicts the profile.
     for profile in Profile::ALL {
         plan.profile = profile;
-        if plan.checked().is_ok() {
+        if plan.validate().is_ok() {
             break;
         }
     }
 
     // If no profile fits, return the error of the last and most lenient one.
-    plan.checked()?;
+    plan.validate()?;
     Ok(plan)
 }
 
@@ -288,7 +288,7 @@ impl CueSearch {
             (Process::Client(0), What::Acquire { .. }) if now_us > self.from_us => {
                 self.on_acquire(now_us)
             }
-            (Process::Client(0), What::Answer { answered: Answered::Rejected, .. }) => {
+            (Process::Client(0), What::Reply { answered: ReplyKind::Rejected, .. }) => {
                 self.candidate = Candidate::Unsuitable;
             }
             (_, What::Read { client: 0, .. }) => self.on_read(now_us),

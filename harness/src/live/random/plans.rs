@@ -282,7 +282,7 @@ mod tests {
             assert!(plan.faults.len() >= 2, "{plan:?}");
             let stops_node = |it: &Fault| {
                 matches!(it.target, Target::Node(_))
-                    && !it.kind.is_of_links()
+                    && !it.kind.affects_links()
                     && it.kind != FaultKind::Refuse
             };
             assert!(!plan.faults.iter().any(stops_node), "{plan:?}");

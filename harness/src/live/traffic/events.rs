@@ -16,7 +16,7 @@ use super::intervals::KeyInterval;
 use super::scripts::Scripts;
 use super::token_uses::TokenUse;
 use super::writes::{Write, is_set_nx};
-use crate::history::{Answered, Asked, Event, Process, TokenName, What};
+use crate::history::{Event, Process, ReplyKind, RequestKind, TokenName, What};
 use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::{Answer, Command, Fate, LoggedCommand};
 use crate::live::record::{Acquire, Content, End, Hold, client_of, history_index, nanos};
@@ -131,7 +131,7 @@ fn push_round_trip(
     ));
 
     match logged.delivered {
-        Some(at) => events.push(event(at, client, What::Answer { message, answered })),
+        Some(at) => events.push(event(at, client, What::Reply { message, answered })),
         // The client expects no reply to a copy.
         None if is_copy => {}
         None => events.push(event(replied_at, node, What::Dropped { message, answer: true })),
@@ -144,17 +144,17 @@ pub(super) fn event(at: Duration, process: Process, what: What) -> Event {
 
 /// Guesses from the reply whether a node accepted a command or script. Nil and 0 count as rejected,
 /// and so does an array whose first element is 0 or negative.
-pub(super) fn classify_reply(reply: Option<&Answer>) -> Answered {
+pub(super) fn classify_reply(reply: Option<&Answer>) -> ReplyKind {
     match reply {
-        None | Some(Answer::Error(_)) => Answered::Unknown,
-        Some(Answer::Nil | Answer::Integer(0)) => Answered::Rejected,
+        None | Some(Answer::Error(_)) => ReplyKind::Unknown,
+        Some(Answer::Nil | Answer::Integer(0)) => ReplyKind::Rejected,
         // A script that returns several values usually puts its status first.
         Some(Answer::Array(replies)) => match replies.first() {
-            Some(Answer::Integer(first)) if *first <= 0 => Answered::Rejected,
-            Some(_) | None => Answered::Accepted,
+            Some(Answer::Integer(first)) if *first <= 0 => ReplyKind::Rejected,
+            Some(_) | None => ReplyKind::Accepted,
         },
         Some(Answer::Status(_) | Answer::Integer(_) | Answer::Text(_) | Answer::Other) => {
-            Answered::Accepted
+            ReplyKind::Accepted
         }
     }
 }
@@ -169,7 +169,7 @@ fn expiry_of(sighting: &Sighting) -> Option<Duration> {
 /// What a command does to a lock, and which acquire it belongs to.
 #[derive(Clone, Copy)]
 struct Request {
-    operation: Asked,
+    operation: RequestKind,
     token_name: TokenName,
 }
 
@@ -194,7 +194,7 @@ struct Interpreter<'a> {
     acquires: &'a [Acquire],
     scripts: Scripts<'a>,
     first_commands: HashMap<Exchange<'a>, &'a Command>,
-    last_operations: HashMap<Exchange<'a>, Asked>,
+    last_operations: HashMap<Exchange<'a>, RequestKind>,
 }
 
 impl<'a> Interpreter<'a> {
@@ -232,12 +232,12 @@ impl<'a> Interpreter<'a> {
         let is_retry = is_acquiring && self.scripts.is_same_call(first, &logged.command);
 
         let operation = match self.last_operations.get(&exchange) {
-            _ if self.scripts.deletes(&logged.command) => Asked::Release,
-            None => Asked::Acquire,
+            _ if self.scripts.deletes(&logged.command) => RequestKind::Release,
+            None => RequestKind::Acquire,
             // A fault has duplicated the previous command.
             Some(previous) if logged.fate == Fate::Copied => *previous,
             // The client retries with the same token.
-            Some(_) if is_retry || is_set_nx(&logged.command) => Asked::Acquire,
+            Some(_) if is_retry || is_set_nx(&logged.command) => RequestKind::Acquire,
             Some(_) => self.operation_in_progress(logged, &usage),
         };
         self.last_operations.insert(exchange, operation);
@@ -247,8 +247,8 @@ impl<'a> Interpreter<'a> {
     /// Interprets a command without a token, such as `DEL`.
     fn interpret_by_name(&self, logged: &LoggedCommand) -> Option<Request> {
         let operation = match self.traffic.tokenless_write(&logged.command)? {
-            Write::Deletion => Asked::Release,
-            Write::Overwrite | Write::Expiry => Asked::Extend,
+            Write::Deletion => RequestKind::Release,
+            Write::Overwrite | Write::Expiry => RequestKind::Extend,
         };
         let acquire = self.current_acquire(logged)?;
         Some(Request { operation, token_name: token_name(logged.client, acquire.number) })
@@ -256,12 +256,12 @@ impl<'a> Interpreter<'a> {
 
     /// Classifies a command whose token the client has already sent to this node. The result
     /// depends on what the client was doing at the time: extending, still acquiring, or releasing.
-    fn operation_in_progress(&self, logged: &LoggedCommand, usage: &TokenUse) -> Asked {
+    fn operation_in_progress(&self, logged: &LoggedCommand, usage: &TokenUse) -> RequestKind {
         match self.current_acquire(logged).map(|acquire| &acquire.end) {
-            Some(End::Granted(hold)) if is_extending(hold, logged.seen) => Asked::Extend,
-            Some(End::Granted(hold)) if is_sealing(hold, usage, logged.seen) => Asked::Seal,
+            Some(End::Granted(hold)) if is_extending(hold, logged.seen) => RequestKind::Extend,
+            Some(End::Granted(hold)) if is_sealing(hold, usage, logged.seen) => RequestKind::Seal,
             // The client releases its lock, or removes the keys of a failed attempt.
-            Some(_) | None => Asked::Release,
+            Some(_) | None => RequestKind::Release,
         }
     }
 

@@ -13,7 +13,7 @@ use super::events::classify_reply;
 use super::intervals::KeyInterval;
 use super::writes::is_set_nx;
 use super::{Keys, Traffic};
-use crate::history::Answered;
+use crate::history::ReplyKind;
 use crate::live::judge::PIPE;
 use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::{Answer, LoggedCommand};
@@ -124,7 +124,7 @@ impl Traffic<'_> {
             self.log.iter().filter(|logged| logged.client == client && logged.node == node);
         commands.any(|logged| {
             logged.answered.is_some_and(|answered| time.contains(&answered))
-                && classify_reply(logged.answer.as_ref()) == Answered::Accepted
+                && classify_reply(logged.answer.as_ref()) == ReplyKind::Accepted
                 && self.is_for_resource(logged, resource)
                 && self.token_in_command(&logged.command).is_some()
         })
@@ -277,7 +277,7 @@ fn is_queued(logged: &LoggedCommand) -> bool {
 }
 
 fn has_taken_free_key(logged: &LoggedCommand) -> bool {
-    let is_accepted = classify_reply(logged.answer.as_ref()) == Answered::Accepted;
+    let is_accepted = classify_reply(logged.answer.as_ref()) == ReplyKind::Accepted;
     is_accepted && !is_queued(logged) && is_set_nx(&logged.command)
 }
 

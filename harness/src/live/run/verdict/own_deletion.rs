@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::check::Invariant;
-use crate::history::{Answered, Asked, Event, What};
+use crate::history::{Event, ReplyKind, RequestKind, What};
 use crate::live::judge::{Finding, PIPE};
 use crate::live::record::{Acquire, Hold, Kept, Record};
 
@@ -56,7 +56,7 @@ struct Holder<'a> {
 struct Release {
     node: usize,
     ran_at: Duration,
-    answered: Answered,
+    answered: ReplyKind,
 }
 
 impl Holder<'_> {
@@ -97,7 +97,7 @@ impl Holder<'_> {
     fn releases_since(&self, start: Duration, traffic: &[Event]) -> Vec<Release> {
         let mut releases = Vec::new();
         for (index, sent) in traffic.iter().enumerate() {
-            if let What::Sent { message, node, asked: Asked::Release, token, .. } = sent.what
+            if let What::Sent { message, node, asked: RequestKind::Release, token, .. } = sent.what
                 && usize::from(token.client) == self.acquire.client
                 && token.acquire == self.acquire.number
                 && Duration::from_nanos(sent.time) >= start
@@ -144,11 +144,11 @@ fn may_have_deleted(release: &Release, traffic: &[Event]) -> bool {
     let is_confirmation = |event: &Event| {
         matches!(
             event.what,
-            What::Executed { asked: Asked::Release, answered: Answered::Accepted, .. }
+            What::Executed { asked: RequestKind::Release, answered: ReplyKind::Accepted, .. }
         )
     };
-    release.answered == Answered::Accepted
-        || (release.answered == Answered::Rejected && !traffic.iter().any(is_confirmation))
+    release.answered == ReplyKind::Accepted
+        || (release.answered == ReplyKind::Rejected && !traffic.iter().any(is_confirmation))
 }
 
 #[cfg(test)]
@@ -174,14 +174,14 @@ mod tests {
         lost: Option<Duration>,
         /// For each node, the release that it runs: the sending client, the time in ms, and the
         /// reply.
-        releases: [Option<(u8, u64, Answered)>; 3],
+        releases: [Option<(u8, u64, ReplyKind)>; 3],
         /// When each node is first seen without the key of c0.
         gone_at: [u64; 3],
     }
 
     const FAILED: Extension = Extension { asked: ms(200), at: ms(310), until: None, knew: None };
-    const DELETES: Option<(u8, u64, Answered)> = Some((0, 300, Answered::Accepted));
-    const MISSES: Option<(u8, u64, Answered)> = Some((0, 300, Answered::Rejected));
+    const DELETES: Option<(u8, u64, ReplyKind)> = Some((0, 300, ReplyKind::Accepted));
+    const MISSES: Option<(u8, u64, ReplyKind)> = Some((0, 300, ReplyKind::Rejected));
     const GUILTY: Case =
         Case { extension: Some(FAILED), lost: None, releases: [DELETES; 3], gone_at: [302; 3] };
 
@@ -223,7 +223,7 @@ mod tests {
             let mut events = Vec::new();
             for (node, release) in (0..3).zip(self.releases) {
                 let Some((client, at, answered)) = release else { continue };
-                let (message, asked, time) = (node.into(), Asked::Release, nanos(ms(at)));
+                let (message, asked, time) = (node.into(), RequestKind::Release, nanos(ms(at)));
                 let token = TokenName { client, acquire: 1, attempt: 1 };
 
                 let sent = What::Sent { message, node, asked, token, copy: 0 };
@@ -287,8 +287,8 @@ mod tests {
     fn a_client_is_not_blamed_for_keys_that_went_in_another_way() {
         let extended = Extension { until: Some(ms(690)), ..FAILED };
         let later = Extension { asked: ms(305), ..FAILED };
-        let by_rival = Some((1, 300, Answered::Accepted));
-        let by_timer = Some((0, 575, Answered::Accepted));
+        let by_rival = Some((1, 300, ReplyKind::Accepted));
+        let by_timer = Some((0, 575, ReplyKind::Accepted));
         for (why, case) in [
             ("no extension", Case { extension: None, ..GUILTY }),
             ("it succeeded", Case { extension: Some(extended), ..GUILTY }),
