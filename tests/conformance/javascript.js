@@ -2,6 +2,7 @@
 const failure = Object.assign(new Error(), { name: "WorkError" });
 
 const errors = {
+    AtRiskError: "outage",
     BlockedError: "blocked",
     ContendedError: "contended",
     InvalidRequestError: "invalid",

@@ -94,6 +94,8 @@ const passOn = (outcome, { from, to, between, edit = (lease) => lease }) => Obje
     assert.deepEqual(scene.works.fences, [fenceOf(first.message)]);
     await meanwhile({ ...rival, wait: 60_000 }, "ran")(scene);
 }, { call: { op: "adopt" } });
+/** Adds a probation to a line, as a client with other addresses would. */
+const withProbation = (lease) => `${lease} valid_until=[probation=1]`;
 /** Takes the step once the client has sent this command twice. */
 const after = (command, step) => (scene) => scene.onCommand(command, () => step(scene));
 /** Takes the step for each node of a majority, before it gets the extension of a job's claim. */
@@ -281,6 +283,10 @@ export const table = {
         "the command adopts a lock with a key prefix": { given: [passOn("ran", { from: { keyPrefix: "a:" }, to: { who: "command", keyPrefix: "a:" } })] },
         "JavaScript adopts a reader's lock": { given: [passOn("ran", { from: { shared: true }, to: { who: "npm" } })] },
         "the extension finds that a rival has the lock": { given: [passOn("lost", { between: key("lock") })], leaves: all("lock") },
+        "a lease with a node on probation can be extended": { given: [passOn("ran", { from: { who: "command" }, edit: withProbation })] },
+        "an adopter that cannot identify that node needs all nodes": {
+            given: [passOn("outage", { from: { who: "command" }, between: key("revoked", [1]), edit: withProbation })],
+        },
         "an expired lease is lost": { given: [passOn("lost", { edit: (lease) => lease.replace(/(?<=valid_until_ms\W+)\d+/, "1") })] },
     },
 

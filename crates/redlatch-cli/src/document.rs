@@ -28,7 +28,8 @@ struct Document {
     version: u32,
     #[serde(flatten)]
     lease: LeaseParts,
-    /// `valid_until_ms` as a readable RFC 3339 timestamp. Ignored when a lease is parsed.
+    /// `valid_until_ms` as a readable RFC 3339 timestamp, followed by the nodes on probation if
+    /// there are any.
     valid_until: String,
 }
 
@@ -36,11 +37,15 @@ struct Document {
 pub(crate) fn write(lease: &LeaseParts, form: Form) -> Result<String, Failure> {
     match form {
         Form::Line => Ok(format_line(lease)),
-        Form::Json => output::json(&Document {
-            version: VERSION,
-            lease: lease.clone(),
-            valid_until: rfc3339(lease.valid_until),
-        }),
+        Form::Json => {
+            let probation = LeaseText::write_probation(lease.probation).unwrap_or_default();
+            output::json(&Document {
+                version: VERSION,
+                // With a probation, `lease` would write a second `valid_until`.
+                lease: LeaseParts { probation: 0, ..lease.clone() },
+                valid_until: rfc3339(lease.valid_until) + &probation,
+            })
+        }
     }
 }
 
@@ -52,7 +57,7 @@ pub(crate) fn names(resources: &Resources) -> Vec<String> {
 
 /// Parses a lease in either form. The error does not echo the input.
 pub(crate) fn read(text: &str) -> Result<(LeaseParts, Form), Failure> {
-    let LeaseText { version, resources, token, fence, ttl_ms, valid_until_ms } =
+    let LeaseText { version, resources, token, fence, ttl_ms, valid_until_ms, probation } =
         LeaseText::read(text).ok_or_else(not_a_lease)?;
     if version != VERSION {
         let message = format!("the lease has version {version}; this redlatch reads {VERSION}");
@@ -62,7 +67,8 @@ pub(crate) fn read(text: &str) -> Result<(LeaseParts, Form), Failure> {
     let valid_until = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(valid_until_ms));
     let valid_until = valid_until.ok_or_else(not_a_lease)?;
     let ttl = Duration::from_millis(ttl_ms);
-    let lease = LeaseParts { resources: resources.into(), token, fence, ttl, valid_until };
+    let lease =
+        LeaseParts { resources: resources.into(), token, fence, ttl, valid_until, probation };
 
     let form = if LeaseText::is_json(text) { Form::Json } else { Form::Line };
     Ok((lease, form))
@@ -93,6 +99,7 @@ fn format_line(lease: &LeaseParts) -> String {
         fence: lease.fence,
         ttl_ms: output::millis(lease.ttl),
         valid_until_ms: output::millis(until),
+        probation: lease.probation,
     };
     format!("{text}\n")
 }
@@ -110,6 +117,7 @@ mod tests {
             fence,
             ttl: Duration::from_millis(1_500),
             valid_until: SystemTime::UNIX_EPOCH + Duration::from_millis(1_700_000_000_123),
+            probation: 0,
         }
     }
 
@@ -185,5 +193,18 @@ mod tests {
             let error = read(&case).expect_err(&case);
             assert!(!error.to_string().contains("sesame"), "{error}");
         }
+    }
+
+    #[test]
+    fn both_forms_keep_the_nodes_on_probation() {
+        let lease = LeaseParts { probation: u32::MAX, ..lease(&["report"], None) };
+        for form in [Form::Line, Form::Json] {
+            let text = write(&lease, form).expect("a lease");
+            assert_eq!(read(&text).ok(), Some((lease.clone(), form)), "{text}");
+            assert!(read(&text.replace("=4294967295]", "=x]")).is_err());
+        }
+
+        let json = serde_json::to_string(&lease).expect("JSON");
+        assert_eq!(serde_json::from_str(&json).ok(), Some(lease));
     }
 }

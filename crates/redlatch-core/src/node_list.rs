@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use crate::clock::NodeClock;
 use crate::command::{CommandId, Hints};
-use crate::quorum::{NodeSet, Quorum};
+use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::time::{Instant, nanos};
 use crate::wire::fingerprint;
 
@@ -29,6 +29,7 @@ pub struct NodeList {
     /// This list's digest, or `None` if the client neither marks its tokens nor checks other
     /// clients' tokens.
     own: Option<Digest>,
+    order: Order,
     /// How long the client's first acquire waits for the remaining nodes once it has a majority. It
     /// is set to 0, for no wait, as soon as any node has replied to an acquire.
     first_wait_nanos: u64,
@@ -66,6 +67,34 @@ struct Other {
     forget_at: Instant,
 }
 
+/// An order of the nodes on which all clients with the same addresses agree, however each of them
+/// lists the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Order {
+    /// The hash in the list's digest, or 0 without addresses.
+    hash: u16,
+    ranks: [u8; MAX_NODES],
+}
+
+impl Order {
+    /// The order of a client that lacks an address.
+    const AS_LISTED: Self =
+        Self { hash: 0, ranks: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15] };
+
+    /// Ranks the nodes by the hashes of their addresses.
+    fn of(Digest(digest): Digest, hashes: &[u64]) -> Self {
+        let mut ranks = [0; MAX_NODES];
+        for (rank, hash) in ranks.iter_mut().zip(hashes) {
+            *rank = hashes.iter().filter(|other| *other < hash).count() as u8;
+        }
+        Self { hash: digest as u16, ranks }
+    }
+
+    const fn bit(&self, node: NodeId) -> u32 {
+        1 << self.ranks[node.index()]
+    }
+}
+
 /// Whether the nodes are different servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Servers {
@@ -86,8 +115,20 @@ impl NodeList {
     /// Clients may use different addresses for the same server. Their lists then look different, so
     /// an attempt can fail until the client has seen the other list on enough of its nodes (R20).
     pub fn new<'a>(quorum: Quorum, addresses: impl Iterator<Item = &'a [u8]>) -> Self {
+        let mut hashes = [0; MAX_NODES];
+        let mut count = 0;
+        for (hash, address) in hashes.iter_mut().zip(addresses.filter(|it| !it.is_empty())) {
+            // Hash each address twice, because single hashes of similar addresses have similar
+            // sums.
+            *hash = fingerprint(&fingerprint(address).to_le_bytes());
+            count += 1;
+        }
+
+        let hashes = &hashes[..count];
+        let own = (count == quorum.nodes().len()).then(|| Digest::of_list(hashes));
         Self {
-            own: Digest::of_list(quorum, addresses),
+            own,
+            order: own.map_or(Order::AS_LISTED, |digest| Order::of(digest, hashes)),
             first_wait_nanos: nanos(Self::FIRST_WAIT),
             servers: Servers::Unchecked,
             ..Self::unchecked(quorum)
@@ -101,6 +142,7 @@ impl NodeList {
         Self {
             quorum,
             own: None,
+            order: Order::AS_LISTED,
             first_wait_nanos: 0,
             others: [none; MAX_OTHERS],
             warning: None,
@@ -108,6 +150,13 @@ impl NodeList {
             servers: Servers::Independent,
             clock: NodeClock::new(quorum),
         }
+    }
+
+    /// Like [`unchecked`](Self::unchecked), but keeps the addresses, by which a lease names the
+    /// nodes on probation.
+    #[must_use]
+    pub const fn without_checks(self) -> Self {
+        Self { order: self.order, ..Self::unchecked(self.quorum) }
     }
 
     /// Sets the minimum time that the client's first acquire waits for the remaining nodes once it
@@ -151,6 +200,21 @@ impl NodeList {
 
     pub(crate) const fn first_wait_nanos(&self) -> u64 {
         self.first_wait_nanos
+    }
+
+    /// Encodes the nodes on probation for a lease (R22): 0 for no node, or else the hash of this
+    /// list above a mask of their ranks.
+    pub(crate) fn encode_probation(&self, nodes: NodeSet) -> u32 {
+        let mask = nodes.iter().fold(0, |mask, node| mask | self.order.bit(node));
+        if mask == 0 { 0 } else { u32::from(self.order.hash) << MAX_NODES | mask }
+    }
+
+    /// Decodes the nodes on probation. Returns all nodes if another list has encoded them, because
+    /// any node may then be meant.
+    pub(crate) fn decode_probation(&self, probation: u32) -> NodeSet {
+        let all = self.quorum.nodes();
+        let nodes = all.iter().filter(|node| probation & self.order.bit(*node) != 0).collect();
+        if self.encode_probation(nodes) == probation { nodes } else { all }
     }
 
     /// Records the reply to an acquire. Returns the digest of the holder's list if that list may
@@ -219,17 +283,11 @@ pub(crate) struct Digest(u32);
 impl Digest {
     const MARK: u32 = 0xC1A;
 
-    fn of_list<'a>(quorum: Quorum, addresses: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
-        let (mut sum, mut count) = (0_u64, 0);
-        for address in addresses.filter(|address| !address.is_empty()) {
-            // Add the hashes up, so that the order of the addresses does not matter. Hash each
-            // address twice, because single hashes of similar addresses have similar sums.
-            sum = sum.wrapping_add(fingerprint(&fingerprint(address).to_le_bytes()));
-            count += 1;
-        }
+    fn of_list(hashes: &[u64]) -> Self {
+        // Add the hashes up, so that the order of the addresses does not matter.
+        let sum = hashes.iter().fold(0_u64, |sum, hash| sum.wrapping_add(*hash));
         let hash = (sum >> 32) as u32 & 0xFFFF;
-        (count == quorum.nodes().len())
-            .then(|| Self(Self::MARK << 20 | (count as u32 - 1) << 16 | hash))
+        Self(Self::MARK << 20 | (hashes.len() as u32 - 1) << 16 | hash)
     }
 
     fn of_token(head: u32) -> Option<Self> {

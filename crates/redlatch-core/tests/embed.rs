@@ -408,6 +408,34 @@ fn a_lock_outlives_its_endpoint_and_loses_the_drift_once_more() {
     }
 }
 
+/// R22
+#[test]
+fn a_probation_outlasts_a_hand_over() {
+    let extend = |endpoint: &mut Endpoint, now, rejecting| {
+        let requests: Vec<_> = from_fn(|| endpoint.poll_request()).collect();
+        for (node, request) in requests.iter().enumerate() {
+            endpoint.handle_reply(now, request.id, &[i64::from(node != rejecting)]);
+        }
+    };
+
+    let mut owner = Endpoint::new(&NODES).expect("nodes");
+    let renewed = config(3).with_renewal(Renewal::up_to(Duration::MAX));
+    let lock = owner.acquire(NOW, "report", renewed, [1; 16], WALL).expect("a name");
+    accept_all(&mut owner);
+    owner.handle_timeout(after(4_000));
+    extend(&mut owner, after(4_000), 2);
+    owner.poll_request().expect("a repair");
+    let line = owner.hand_over(after(4_000), lock, WALL).expect("it is held");
+
+    for (rejecting, is_held) in [(0, true), (2, false)] {
+        let mut next = Endpoint::new(&["c:1", "b:1", "a:1"]).expect("nodes");
+        let lock = next.adopt(NOW, &line, config(3), [2; 16], WALL).expect("a lease");
+        next.extend(NOW, lock);
+        extend(&mut next, NOW, rejecting);
+        assert_eq!(next.loss(lock).is_none(), is_held, "node {rejecting}");
+    }
+}
+
 /// Replies to each command on the connections, and returns how many connections were opened.
 fn serve(endpoint: &mut Endpoint, now: Instant, error: impl Fn(ConnectionId) -> bool) -> usize {
     let mut opened = 0;

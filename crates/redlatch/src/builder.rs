@@ -529,10 +529,8 @@ impl Builder {
         let nodes: Arc<[Arc<Node>]> = nodes.into();
         let key_prefix: Arc<[u8]> = self.key_prefix.into();
         let addresses: Vec<_> = nodes.iter().map(|node| node.address()).collect();
-        let list = match self.accepts_other_nodes {
-            true => NodeList::unchecked(quorum),
-            false => NodeList::new(quorum, addresses.iter().map(String::as_bytes)),
-        };
+        let list = NodeList::new(quorum, addresses.iter().map(String::as_bytes));
+        let list = if self.accepts_other_nodes { list.without_checks() } else { list };
         let notifications = Notifications::new(nodes.clone(), &list, inbox.clone());
         let engine = match self.runtime {
             Some(runtime) => Engine::start_on(runtime, inbox, messages),

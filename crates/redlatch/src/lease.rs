@@ -12,7 +12,8 @@ use redlatch_types::Resources;
 ///
 /// Anyone who has it can release the lock: keep it secret. `Debug` does not show the token. With
 /// the feature `serde` it can be serialized, if the names of the resources are UTF-8: as an object
-/// with `resources`, `token`, `fence`, `ttl_ms` and `valid_until_ms`.
+/// with `resources`, `token`, `fence`, `ttl_ms` and `valid_until_ms`. A human-readable format such
+/// as JSON also keeps `probation`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseParts {
     /// The locked resources, without the client's key prefix.
@@ -26,10 +27,14 @@ pub struct LeaseParts {
     pub ttl: Duration,
     /// When the lock ends, by the wall clock of the machine that took it out of its guard.
     pub valid_until: SystemTime,
+    /// Identifies the nodes that the previous owner has just repaired, and that must not vote yet.
+    /// It is usually 0. Pass it on unchanged, or the lock may survive a revocation.
+    pub probation: u32,
 }
 
 #[cfg(feature = "serde")]
 mod serialized {
+    use redlatch_core::embed::LeaseText;
     use serde::de::Error as _;
     use serde::ser::Error as _;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -37,12 +42,19 @@ mod serialized {
     use super::{Duration, LeaseParts, SystemTime, Token};
 
     #[derive(Serialize, Deserialize)]
-    struct Lease {
+    struct Lease<Note: Default + PartialEq> {
         resources: Vec<String>,
         token: String,
         fence: Option<u64>,
         ttl_ms: u64,
         valid_until_ms: u64,
+        /// Has the nodes on probation, as in the CLI's leases.
+        #[serde(default, skip_serializing_if = "is_absent")]
+        valid_until: Note,
+    }
+
+    fn is_absent<Note: Default + PartialEq>(note: &Note) -> bool {
+        *note == Note::default()
     }
 
     fn millis(duration: Duration) -> u64 {
@@ -61,6 +73,8 @@ mod serialized {
                 fence: self.fence,
                 ttl_ms: millis(self.ttl),
                 valid_until_ms: millis(until),
+                valid_until: LeaseText::write_probation(self.probation)
+                    .filter(|_| serializer.is_human_readable()),
             };
             lease.serialize(serializer)
         }
@@ -68,16 +82,29 @@ mod serialized {
 
     impl<'de> Deserialize<'de> for LeaseParts {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            let lease = Lease::deserialize(deserializer)?;
-            let until = Duration::from_millis(lease.valid_until_ms);
+            // A format such as bincode has no optional fields, so it could not read a stored lease
+            // that lacks one. A `()` takes no bytes.
+            if !deserializer.is_human_readable() {
+                return Lease::<()>::deserialize(deserializer)?.into_parts(0);
+            }
+
+            let lease = Lease::<Option<String>>::deserialize(deserializer)?;
+            let probation = lease.valid_until.as_deref().map_or(Some(0), LeaseText::read_probation);
+            lease.into_parts(probation.ok_or_else(|| D::Error::custom("valid_until is damaged"))?)
+        }
+    }
+
+    impl<Note: Default + PartialEq> Lease<Note> {
+        fn into_parts<E: serde::de::Error>(self, probation: u32) -> Result<LeaseParts, E> {
+            let until = Duration::from_millis(self.valid_until_ms);
             let valid_until = SystemTime::UNIX_EPOCH.checked_add(until);
-            Ok(Self {
-                resources: lease.resources.into(),
-                token: Token::from_hex(lease.token.as_bytes()).map_err(D::Error::custom)?,
-                fence: lease.fence,
-                ttl: Duration::from_millis(lease.ttl_ms),
-                valid_until: valid_until
-                    .ok_or_else(|| D::Error::custom("valid_until_ms is too large"))?,
+            Ok(LeaseParts {
+                resources: self.resources.into(),
+                token: Token::from_hex(self.token.as_bytes()).map_err(E::custom)?,
+                fence: self.fence,
+                ttl: Duration::from_millis(self.ttl_ms),
+                valid_until: valid_until.ok_or_else(|| E::custom("valid_until_ms is too large"))?,
+                probation,
             })
         }
     }

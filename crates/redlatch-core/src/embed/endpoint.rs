@@ -345,11 +345,12 @@ impl Endpoint {
 
         let resources = [entry.resource(&self.key_prefix).into()].into();
         let ttl = entry.session.config().ttl();
-        let text = LeaseText::of(resources, ttl, &lease, self.now, unix_time).to_string();
+        let probation = entry.session.probation(&self.list);
+        let text = LeaseText::of(resources, ttl, &lease, probation, self.now, unix_time);
 
         self.ended.insert(lock);
         self.disown(lock);
-        Ok(text)
+        Ok(text.to_string())
     }
 
     /// Takes over a lock from [`hand_over`](Self::hand_over), `redlatch acquire` or the npm
@@ -374,8 +375,10 @@ impl Endpoint {
         random: [u8; 16],
         unix_time: Duration,
     ) -> Result<LockId, Error> {
-        let (resource, config, lease) = LeaseText::parse(text)?.adopt(config, now, unix_time)?;
-        let lock = self.insert(&resource, Session::adopt(config, now, &lease), random)?;
+        let text = LeaseText::parse(text)?;
+        let (resource, config, lease) = text.adopt(config, now, unix_time)?;
+        let session = Session::adopt_on(config, now, &self.list, &lease, text.probation);
+        let lock = self.insert(&resource, session, random)?;
         self.input(now, lock, Session::handle_timeout);
         Ok(lock)
     }

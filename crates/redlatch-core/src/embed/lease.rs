@@ -12,6 +12,10 @@ use crate::{Config, Fence, Instant, Lease, Token, Ttl};
 
 /// The first word of a line.
 const MARK: &str = "redlatch-lease";
+/// Precedes the nodes on probation in the field `valid_until`, which is otherwise only for people
+/// to read. They have no field of their own, because the Rust readers of 0.1.10 refuse a lease with
+/// an unknown field.
+const PROBATION: &str = "[probation=";
 
 /// A lock that was handed over. `Display` writes it as a line, with its token.
 #[doc(hidden)]
@@ -26,6 +30,8 @@ pub struct LeaseText {
     /// The end of the lease, in Unix milliseconds. It is rounded down, so that a hand-over never
     /// lengthens the lease.
     pub valid_until_ms: u64,
+    /// See [`Session::probation`](crate::Session::probation).
+    pub probation: u32,
 }
 
 impl LeaseText {
@@ -68,6 +74,19 @@ impl LeaseText {
         trim(text).starts_with('{')
     }
 
+    /// Returns the end of the field `valid_until`, or `None` if no node is on probation.
+    #[must_use]
+    pub fn write_probation(probation: u32) -> Option<String> {
+        (probation != 0).then(|| format!("{PROBATION}{probation}]"))
+    }
+
+    /// Reads the nodes on probation from the field `valid_until`. Returns `None` if it is damaged.
+    #[must_use]
+    pub fn read_probation(valid_until: &str) -> Option<u32> {
+        let Some((_, rest)) = valid_until.split_once(PROBATION) else { return Some(0) };
+        rest.strip_suffix(']')?.parse().ok()
+    }
+
     /// Like [`Self::read`], but also checks the version. The errors do not quote `text`, because it
     /// contains a token.
     pub(super) fn parse(text: &str) -> Result<Self, Error> {
@@ -85,6 +104,7 @@ impl LeaseText {
         resources: Vec<String>,
         ttl: Ttl,
         lease: &Lease,
+        probation: u32,
         now: Instant,
         wall: Duration,
     ) -> Self {
@@ -98,12 +118,13 @@ impl LeaseText {
             // ttl can be left, so write the longer of the two.
             ttl_ms: ttl.millis().max(left.as_millis() as u64),
             valid_until_ms: wall.saturating_add(left).as_millis().try_into().unwrap_or(0),
+            probation,
         }
     }
 
     /// Returns the resource, the settings and the lease for the new owner.
     pub(super) fn adopt(
-        self,
+        &self,
         config: Config,
         now: Instant,
         wall: Duration,
@@ -139,6 +160,7 @@ impl LeaseText {
         let mut fence = None;
         let mut ttl = None;
         let mut until = None;
+        let mut probation = 0;
         let mut resources = Vec::new();
 
         for (name, value) in fields {
@@ -148,6 +170,7 @@ impl LeaseText {
                 "fence" => fence = Some(value.parse().ok()?),
                 "ttl_ms" => ttl = value.parse().ok(),
                 "valid_until_ms" => until = value.parse().ok(),
+                "valid_until" => probation = Self::read_probation(&value)?,
                 name if name == of_resources => resources.push(value),
                 _ => {}
             }
@@ -160,6 +183,7 @@ impl LeaseText {
             fence,
             ttl_ms: ttl?,
             valid_until_ms: until?,
+            probation,
         })
     }
 }
@@ -171,6 +195,9 @@ impl fmt::Display for LeaseText {
             write!(f, " fence={fence}")?;
         }
         write!(f, " ttl_ms={} valid_until_ms={}", self.ttl_ms, self.valid_until_ms)?;
+        if let Some(probation) = Self::write_probation(self.probation) {
+            write!(f, " valid_until={probation}")?;
+        }
 
         for name in &self.resources {
             f.write_str(" resource=")?;

@@ -72,20 +72,24 @@ impl Hold {
     }
 
     /// Creates the hold for a lease that was granted elsewhere. It is not known which nodes granted
-    /// it, so every node is recorded as promising to keep the key until the lease ends, and no
-    /// longer.
+    /// it, so every node that is not on probation is recorded as promising to keep the key until
+    /// the lease ends, and no longer.
     pub(crate) fn adopted(
         config: &Config,
         now: Instant,
         lease: &Lease,
+        suspects: NodeSet,
         expires_at: Instant,
     ) -> Self {
         let nodes = config.quorum().nodes();
+        let repairs = Repairs::adopted(config.quorum(), suspects);
         let mut promises = Promises::NONE;
-        for node in nodes {
+        for node in nodes.minus(repairs.on_probation()) {
             promises.extend(node, lease.valid_until);
         }
-        Self::start(config, now, lease.token, lease.fence, nodes, promises, expires_at)
+
+        let hold = Self::start(config, now, lease.token, lease.fence, nodes, promises, expires_at);
+        Self { repairs, ..hold }
     }
 
     fn start(
@@ -134,6 +138,11 @@ impl Hold {
     /// Returns the nodes that may have the token only from a repair (R22).
     pub(crate) const fn on_probation(&self) -> NodeSet {
         self.repairs.on_probation()
+    }
+
+    /// Returns the nodes that the next owner must treat as being on probation.
+    pub(crate) const fn suspects(&self, config: &Config) -> NodeSet {
+        self.repairs.suspects(config.quorum())
     }
 
     pub(crate) const fn repairs_in_flight(&self) -> NodeSet {
@@ -238,9 +247,8 @@ impl Hold {
 
         if self.makes_repairs(config) {
             // Only a renewal triggers repairs. The application may hand the lock over right after
-            // an extension of its own, and the new owner would not know which nodes a repair has
-            // put on probation. The timer also retries a failed `extend_for`, which has a longer
-            // ttl.
+            // an extension of its own, and then no client would release a late repair. The timer
+            // also retries a failed `extend_for`, which has a longer ttl.
             let is_timed = is_due && self.wanted_ttl(config) == config.ttl();
             let is_renewal = is_timed || now >= self.renewal_due_at;
             if is_renewal {
@@ -250,6 +258,9 @@ impl Hold {
             // Repairs would exceed the budget of metered heartbeats.
             let is_metered = is_heartbeat && config.heartbeats() == Some(Heartbeats::Metered);
             self.repairs.on_extension(now, number, is_renewal && !is_metered);
+        } else if !self.on_probation().is_empty() {
+            // The lease was adopted during a probation, which any extension can end.
+            self.repairs.on_extension(now, number, false);
         }
 
         if let Some(long) = &mut self.long
@@ -311,7 +322,7 @@ impl Hold {
         match (id.kind, reply) {
             // R22: record no promise for a node on probation. But its acceptance may be the one
             // that ends the probation.
-            (_, Reply::Accepted { .. }) if self.on_probation().contains(id.node) => {
+            (_, Reply::Accepted { .. }) if self.suspects(config).contains(id.node) => {
                 self.end_probation(config);
             }
             // R1: each acceptance is a promise that counts from when its command was sent, even if
@@ -375,10 +386,19 @@ impl Hold {
         let Extension::Running(round) = &mut self.extension else { return None };
         round.expire(now);
 
-        let tally = round.tally;
-        match config.quorum().verdict(&tally) {
+        let Round { sent, tally, .. } = *round;
+        match self.repairs.verdict(config.quorum(), &tally) {
             Verdict::Pending => None,
             Verdict::Won => {
+                // R22: `on_reply` has recorded no promise, because any node might be on probation.
+                if self.repairs.needs_all_nodes() {
+                    let validity_nanos = config.drift().validity_nanos(self.wanted_ttl(config));
+                    self.rejected = NodeSet::EMPTY;
+                    for node in tally.accepted {
+                        self.promises.extend(node, sent.plus_nanos(validity_nanos));
+                    }
+                }
+
                 self.extension = Extension::Idle;
                 if let Some(long) = &mut self.long {
                     long.is_pending = false;

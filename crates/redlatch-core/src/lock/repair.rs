@@ -17,9 +17,13 @@
 //! token already in the key, so the node accepts it without extending the key. So the node stays on
 //! probation until a majority of other nodes accepts a later extension. The nodes of that majority
 //! have had the token throughout, which shows that no other client has held the lock.
+//!
+//! A probation outlasts a hand-over, because the lease names the nodes. An adopter that has other
+//! addresses for the nodes cannot tell which are meant. Its first two extensions therefore need
+//! every node: the first shows that all have the token, and the second ends any probation.
 
 use crate::command::{CommandId, Kind, Reply};
-use crate::quorum::{NodeId, NodeSet};
+use crate::quorum::{NodeId, NodeSet, Quorum, Tally, Verdict};
 use crate::renewal;
 use crate::time::Instant;
 
@@ -35,8 +39,11 @@ pub(super) struct Repairs {
     in_flight: NodeSet,
     /// Whether any node was ever sent a repair.
     has_repaired: bool,
-    /// The latest extension. It is `None` before the first one, and always for a lock that makes no
-    /// repairs: a reader's lock, or one without automatic renewal.
+    /// How many more extensions every node must accept, because an adopted lease has nodes on
+    /// probation that this client cannot identify. Until then, `on_probation` is empty.
+    unanimous_left: u8,
+    /// The latest extension. It is `None` before the first one, and for a lock that neither makes
+    /// repairs nor was adopted during a probation.
     latest: Option<Extension>,
 }
 
@@ -58,6 +65,38 @@ struct Extension {
 }
 
 impl Repairs {
+    /// Continues the probations of an adopted lease. Only a minority can be on probation, so more
+    /// `suspects` mean that the nodes are unidentified.
+    pub(super) fn adopted(quorum: Quorum, suspects: NodeSet) -> Self {
+        if quorum.nodes().minus(suspects).len() >= quorum.majority() {
+            Self { on_probation: suspects, ..Self::default() }
+        } else {
+            Self { unanimous_left: 2, ..Self::default() }
+        }
+    }
+
+    /// Returns the nodes that may be on probation. Their acceptances are no promises.
+    pub(super) const fn suspects(&self, quorum: Quorum) -> NodeSet {
+        if self.needs_all_nodes() { quorum.nodes() } else { self.on_probation }
+    }
+
+    pub(super) const fn needs_all_nodes(&self) -> bool {
+        self.unanimous_left > 0
+    }
+
+    /// Returns the verdict on an extension.
+    pub(super) fn verdict(&self, quorum: Quorum, tally: &Tally) -> Verdict {
+        if !self.needs_all_nodes() {
+            quorum.verdict(tally)
+        } else if tally.accepted == quorum.nodes() {
+            Verdict::Won
+        } else if tally.accepted == tally.answered() {
+            Verdict::Pending
+        } else {
+            Verdict::Failed
+        }
+    }
+
     pub(super) const fn on_probation(&self) -> NodeSet {
         self.on_probation
     }
@@ -88,6 +127,7 @@ impl Repairs {
 
     /// Records that a majority without the nodes on probation has accepted the latest extension.
     pub(super) const fn on_won(&mut self) {
+        self.unanimous_left = self.unanimous_left.saturating_sub(1);
         if let Some(latest) = &mut self.latest {
             latest.is_won = true;
         }

@@ -1,7 +1,7 @@
 //! The repair of nodes that have lost a held lock's key, and their probation (R22).
 
 use redlatch_core::recipes::mark::{MarkEnd, Marking};
-use redlatch_core::{Config, Event, Loss, Renewal, Reply};
+use redlatch_core::{Config, Event, Lock, Loss, NodeList, Renewal, Reply};
 
 use crate::support::{
     NO, Rig, UNKNOWN, YES, config, millis, node, quarantined, set, targets, token,
@@ -28,6 +28,31 @@ fn repairing() -> Rig {
     assert_eq!(targets(&commands), set([2]));
     assert!(commands[0].op.is_repair() && commands[0].op.token() == token(1));
     rig
+}
+
+const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
+
+fn list(addresses: [&str; 3]) -> NodeList {
+    NodeList::new(renewed().quorum(), addresses.into_iter().map(str::as_bytes))
+}
+
+/// Hands the lock over to a client that has these addresses, and does not renew it.
+fn hand_over(rig: &Rig, from: [&str; 3], to: [&str; 3]) -> Rig {
+    let lease = rig.lock.lease().expect("it is held");
+    let probation = rig.lock.probation(&list(from));
+    Rig::of(Lock::adopt_on(config(3), rig.now(), &list(to), &lease, probation), rig.now())
+}
+
+/// Extends the lock a moment later. Returns `true` if that has lengthened the lease.
+fn extend(rig: &mut Rig, replies: [Reply; 3]) -> bool {
+    let before = rig.lock.lease().expect("it is held").valid_until;
+    rig.at(rig.now().as_nanos() / 1_000_000 + 1).extend().expect("it is held");
+    rig.commands();
+    rig.reply_in_order(&replies);
+
+    let is_longer = rig.lock.lease().is_some_and(|lease| lease.valid_until > before);
+    assert_eq!(matches!(rig.event(), Some(Event::Extended(_))), is_longer);
+    is_longer
 }
 
 #[test]
@@ -119,6 +144,44 @@ fn a_node_whose_reply_to_the_repair_was_lost_needs_one_more_renewal() {
 
         renew(&mut rig, [NO, YES, YES]);
         assert_eq!(rig.lock.lease().is_some(), is_held, "after {renewals} renewals");
+    }
+}
+
+#[test]
+fn an_adopter_counts_all_nodes_but_the_one_on_probation_in_any_order() {
+    for (addresses, repaired) in
+        [(ADDRESSES, 2), (["c:1", "b:1", "a:1"], 0), (["b:1", "c:1", "a:1"], 1)]
+    {
+        for node in 0..3 {
+            for reply in [NO, UNKNOWN] {
+                let mut replies = [YES; 3];
+                replies[node] = reply;
+                let mut rig = hand_over(&repairing(), ADDRESSES, addresses);
+                assert_eq!(
+                    extend(&mut rig, replies),
+                    node == repaired,
+                    "{addresses:?}: {replies:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn two_extensions_of_an_adopter_end_a_probation() {
+    for addresses in [ADDRESSES, ["x:1", "y:1", "z:1"], [""; 3]] {
+        for extensions in 0..3 {
+            let mut rig = hand_over(&repairing(), ADDRESSES, addresses);
+            for _ in 0..extensions {
+                assert!(extend(&mut rig, [YES; 3]));
+            }
+
+            let has_passed = extensions == 2;
+            assert_eq!(rig.lock.probation(&list(addresses)) == 0, has_passed);
+            let mut next = hand_over(&rig, addresses, ADDRESSES);
+            assert_eq!(extend(&mut next, [YES, NO, YES]), has_passed, "{addresses:?}");
+            assert_eq!(extend(&mut rig, [YES, NO, YES]), has_passed, "{addresses:?}");
+        }
     }
 }
 

@@ -31,13 +31,14 @@ impl Guard {
         let names = self.resources().names().map(|name| String::from_utf8(name.to_vec()));
         let names = names.collect::<Result<_, _>>().map_err(|_| Error::refused(NOT_UTF8))?;
         let ttl = self.driver().session().config().ttl();
+        let client = self.driver().host.client();
+        let probation = self.driver().session().probation(&client.list.borrow());
         let lease = self.take_lease()?;
 
         // Read the wall clock before `client.now()`. If the process pauses between the two
         // readings, the exported lease then ends too early rather than too late.
-        let client = self.driver().host.client();
         let wall = client.runtime.wall();
-        Ok(LeaseText::of(names, ttl, &lease, client.now(), wall).to_string())
+        Ok(LeaseText::of(names, ttl, &lease, probation, client.now(), wall).to_string())
     }
 }
 
@@ -101,7 +102,8 @@ impl Redlatch {
         let Some(lease) = text.lease(&config, now, inner.runtime.wall()) else {
             return Err(Error::Lost { resources, loss: Loss::Expired });
         };
-        let mut session = Session::adopt(config, now, &lease);
+        let mut session =
+            Session::adopt_on(config, now, &inner.list.borrow(), &lease, text.probation);
         if inner.is_http {
             session.set_max_commands(MAX_REQUESTS);
         }

@@ -92,7 +92,7 @@ impl Core {
     }
 
     /// Takes over the lease of a token, which is valid for `remaining`. Returns a [`Problem`].
-    pub fn adopt(&self, lock: usize, token: &[u8], remaining: f64) -> u32 {
+    pub fn adopt(&self, lock: usize, token: &[u8], remaining: f64, probation: u32) -> u32 {
         let Ok(token) = Token::from_hex(token) else { return Problem::Token as u32 };
         if let Some(driver) = self.0.lock(lock) {
             let now = self.0.now();
@@ -100,7 +100,8 @@ impl Core {
             let lease = Lease { token, fence: None, valid_until };
 
             let mut session = driver.session();
-            *session = Session::adopt(*session.config(), now, &lease);
+            let list = *self.0.list.borrow();
+            *session = Session::adopt_on(*session.config(), now, &list, &lease, probation);
             drop(session);
             driver.run();
         }
@@ -145,6 +146,11 @@ impl Core {
     /// As [`Session::on_probation`], as a bit mask.
     pub fn on_probation(&self, lock: usize) -> u32 {
         self.0.lock(lock).map_or(0, |driver| bits(driver.session().on_probation()))
+    }
+
+    /// As [`Session::probation`].
+    pub fn probation(&self, lock: usize) -> u32 {
+        self.0.lock(lock).map_or(0, |driver| driver.session().probation(&self.0.list.borrow()))
     }
 
     /// As [`Session::has_spent_budget`].

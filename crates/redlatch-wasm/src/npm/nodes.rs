@@ -23,8 +23,17 @@ impl Core {
     ///
     /// `id` is the first four bytes of the client's random id. Returns the bytes to use instead:
     /// [`NodeList::mark`] overwrites them with the list's digest, if it has one.
-    pub fn set_node_list(&self, addresses: &[u8], is_in_a_hurry: bool, id: u32) -> u32 {
+    pub fn set_node_list(
+        &self,
+        addresses: &[u8],
+        is_checked: bool,
+        is_in_a_hurry: bool,
+        id: u32,
+    ) -> u32 {
         let mut list = NodeList::new(self.0.quorum, texts(addresses).iter().map(|it| &**it));
+        if !is_checked {
+            list = list.without_checks();
+        }
         if is_in_a_hurry {
             list = list.with_first_wait(Duration::ZERO);
         }

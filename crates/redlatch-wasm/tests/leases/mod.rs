@@ -138,3 +138,21 @@ fn a_lock_whose_name_is_no_text_is_released_instead() {
     assert!(acquire().hand_over().unwrap_err().to_string().contains("UTF-8"));
     assert!(acquire().is_valid());
 }
+
+#[test]
+fn a_probation_outlasts_a_hand_over() {
+    for (emptied, is_held) in [(2, true), (1, false)] {
+        let world = World::of(3);
+        let options = Options::new(TTL).renew_up_to(100 * TTL);
+        let guard = world.run(world.client().acquire("it", options)).unwrap();
+        world.pass(SECOND);
+        world.flush_node(2);
+        // The first renewal repairs node 2.
+        world.pass(TTL / 2);
+        assert_eq!(world.tokens("it").len(), 3);
+
+        let guard = world.client().adopt(&guard.hand_over().unwrap()).unwrap();
+        world.flush_node(emptied);
+        assert_eq!(world.run(guard.extend()).is_ok(), is_held, "node {emptied}");
+    }
+}

@@ -36,7 +36,7 @@ impl Redlatch {
         // `take_lease` removes the lock from the engine. Count the lease as active anyway, so that
         // `shutdown` waits until the done marker is stored.
         let detached = self.inner.engine.detach_lease();
-        let (lease, on_probation) = match guard.take_lease(End::Released) {
+        let (lease, on_probation, _) = match guard.take_lease(End::Released) {
             Ok(taken) => taken,
             Err(error) => return Err(guard.fail(error).await),
         };

@@ -119,7 +119,14 @@ impl Redlatch {
             // The keys have our token now, so a normal release frees them and notifies waiters.
             let token = revocation.token;
             let valid_until = clock::system_time() + RELEASE_TTL;
-            let parts = LeaseParts { resources, token, fence: None, ttl: RELEASE_TTL, valid_until };
+            let parts = LeaseParts {
+                resources,
+                token,
+                fence: None,
+                ttl: RELEASE_TTL,
+                valid_until,
+                probation: 0,
+            };
 
             // Ignore `Error::Lost`. The revoked key may have existed on only a minority of the
             // nodes, and the release reports that as a loss.

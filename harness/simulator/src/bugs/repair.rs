@@ -6,7 +6,9 @@ use super::registry::Place::Model;
 use super::registry::{Entry, bug};
 use crate::check::Invariant;
 use crate::model::RepairBug;
-use crate::model::RepairModel::{Alone, Guarded, Revoked, RevokedBesideStandby, Unguarded};
+use crate::model::RepairModel::{
+    Alone, Guarded, Revoked, RevokedAndHandedOver, RevokedBesideStandby, Unguarded,
+};
 
 pub(super) const BUGS: &[Entry] = &[
     // The reply to a repair does not promise that the key lives for another ttl: a second repair
@@ -29,4 +31,10 @@ pub(super) const BUGS: &[Entry] = &[
     bug("P6", "a revoker replaces a standby's reservation, and misses the repair that follows")
         .in_repair(RevokedBesideStandby, RepairBug::RevokerTrustsReplaced)
         .found_by(Invariant::Api, Model(|| RevokedBesideStandby.bounds())),
+    bug("P7", "an adopter counts a node on probation")
+        .in_repair(RevokedAndHandedOver, RepairBug::AdopterCountsAll)
+        .found_by(Invariant::Api, Model(|| RevokedAndHandedOver.bounds())),
+    bug("P8", "an adopter with other addresses puts the wrong node on probation")
+        .in_repair(RevokedAndHandedOver, RepairBug::AdopterGuesses)
+        .found_by(Invariant::Api, Model(|| RevokedAndHandedOver.bounds())),
 ];

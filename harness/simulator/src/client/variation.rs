@@ -94,6 +94,7 @@ pub(super) fn force_batch(
             fence: None,
             ttl: options.ttl,
             valid_until: SystemTime::UNIX_EPOCH + wall + options.ttl,
+            probation: 0,
         };
         let (redlatch, options) = (redlatch.clone(), options.clone());
         // Adopting a lease returns a guard, and dropping the guard releases it.

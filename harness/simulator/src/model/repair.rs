@@ -12,6 +12,7 @@
 //!   tick or is lost, except for a bounded number of *late* extensions.
 //! - A rival takes a majority in one step, and releases it in one step.
 //! - A revoker runs the shipped [`Revocation`].
+//! - The holder hands its lock over at most once, and only while a node is on probation.
 //! - Time ends after `Bounds::extensions` ticks, each of which has at most one renewal.
 //!
 //! A revocation breaks mutual exclusion on purpose, and so does a crash without a quarantine. In
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use redlatch_core::recipes::revoke::{Pass, Revocation};
 use redlatch_core::{
-    CommandId, Config, Event, Instant, Lock, NodeId, NodeSet, Op, Renewal, Reply, Token,
+    CommandId, Config, Event, Instant, Lock, NodeId, NodeList, NodeSet, Op, Renewal, Reply, Token,
 };
 use redlatch_node::{Cell, is_reservation, reservation};
 use rustc_hash::FxHashSet;
@@ -46,6 +47,7 @@ const HOLDER: u8 = 0;
 /// The rival or the revoker.
 const OPPONENT: u8 = 1;
 const STANDBY: u8 = 2;
+const OWN_ADDRESSES: [&str; NODES] = ["n0", "n1", "n2"];
 const CLIENT_NAMES: [u8; MAX_CLIENTS] = [0, 1, 2];
 
 /// A model of renewal and repair.
@@ -61,6 +63,8 @@ pub enum RepairModel {
     Revoked,
     /// As `Revoked`, and a standby may reserve one free node first.
     RevokedBesideStandby,
+    /// As `Revoked`, and the holder may hand its lock over.
+    RevokedAndHandedOver,
 }
 
 /// A planted bug.
@@ -77,12 +81,22 @@ pub(crate) enum RepairBug {
     RevokerTrustsReplaced,
     /// A repair replaces another client's key.
     TakesAnyKey,
+    /// A lease does not name the nodes on probation, so its adopter counts them.
+    AdopterCountsAll,
+    /// An adopter with other addresses takes the nodes on probation for some of its own.
+    AdopterGuesses,
 }
 
 impl RepairModel {
     /// All models. Together they take seconds.
-    pub const ALL: [Self; 5] =
-        [Self::Alone, Self::Guarded, Self::Unguarded, Self::Revoked, Self::RevokedBesideStandby];
+    pub const ALL: [Self; 6] = [
+        Self::Alone,
+        Self::Guarded,
+        Self::Unguarded,
+        Self::Revoked,
+        Self::RevokedBesideStandby,
+        Self::RevokedAndHandedOver,
+    ];
 
     /// Returns the default bounds. A search reads only `extensions`, `validity_ticks`, `crashes`,
     /// `keep`, `quarantine_ticks` and `invariants`.
@@ -99,7 +113,7 @@ impl RepairModel {
             Self::Alone => Bounds { clients: 1, validity_ticks: 3, extensions: 5, ..exclusion },
             Self::Guarded => Bounds { crashes: 1, ..exclusion },
             Self::Unguarded => Bounds { crashes: 1, quarantine_ticks: 0, ..final_loss },
-            Self::Revoked | Self::RevokedBesideStandby => final_loss,
+            Self::Revoked | Self::RevokedBesideStandby | Self::RevokedAndHandedOver => final_loss,
         }
     }
 
@@ -133,6 +147,8 @@ struct State {
     tenure: Tenure,
     /// Whether a standby may still reserve a node.
     has_standby: bool,
+    /// Whether the holder may still hand its lock over.
+    may_hand_over: bool,
     crashes_left: u8,
     late_left: u8,
     /// The nodes to which a planted bug has sent a repair without the lock's knowledge, so that the
@@ -149,6 +165,8 @@ struct Message {
     /// Whether the message survives the current tick. All other messages are lost when the tick
     /// ends.
     is_late: bool,
+    /// Whether the sender has handed its lock over, so that no client gets the reply.
+    is_orphan: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -198,6 +216,9 @@ enum Step {
     },
     RevokerVisits(NodeId),
     StandbyReserves(NodeId),
+    HandOver {
+        has_same_addresses: bool,
+    },
 }
 
 /// The coverage of a search.
@@ -209,6 +230,7 @@ struct Reached {
     has_counted_again: bool,
     /// Whether a renewal has begun after a rival's grant or a revocation.
     has_renewed_in_vain: bool,
+    has_handed_over: bool,
 }
 
 struct Search<'a> {
@@ -270,10 +292,12 @@ impl Search<'_> {
 
     fn missing(&self) -> Vec<&'static str> {
         let must_notice = !matches!(self.model, RepairModel::Alone | RepairModel::Guarded);
+        let hands_over = self.model == RepairModel::RevokedAndHandedOver;
         [
             ("repaired", self.reached.has_repaired),
             ("counted-again", self.reached.has_counted_again),
             ("renewed-in-vain", self.reached.has_renewed_in_vain || !must_notice),
+            ("handed-over", self.reached.has_handed_over || !hands_over),
         ]
         .into_iter()
         .filter_map(|(name, is_reached)| (!is_reached).then_some(name))
@@ -289,6 +313,7 @@ impl Search<'_> {
             opponent: Opponent::Waiting,
             tenure: Tenure::Unbroken,
             has_standby: self.model == RepairModel::RevokedBesideStandby,
+            may_hand_over: self.model == RepairModel::RevokedAndHandedOver,
             crashes_left: self.bounds.crashes,
             late_left: u8::from(self.model == RepairModel::Alone),
             repaired_secretly: NodeSet::EMPTY,
@@ -318,7 +343,8 @@ impl Search<'_> {
 
         for (index, message) in state.messages.iter().enumerate() {
             steps.push(Step::Deliver(index));
-            if message.reply.is_none() && (message.is_late || state.late_left > 0) {
+            let awaits_reply = message.reply.is_none() && !message.is_orphan;
+            if awaits_reply && (message.is_late || state.late_left > 0) {
                 steps.push(Step::Execute(index));
             }
             if has_time && !message.is_late && state.late_left > 0 {
@@ -335,6 +361,10 @@ impl Search<'_> {
             }
         }
 
+        if state.may_hand_over && state.lock.probation(&self.list(OWN_ADDRESSES)) != 0 {
+            steps.extend([true, false].map(|it| Step::HandOver { has_same_addresses: it }));
+        }
+
         match (state.opponent, self.model) {
             (Opponent::Done, _) | (Opponent::Waiting, RepairModel::Alone) => {}
             (Opponent::Waiting, RepairModel::Guarded | RepairModel::Unguarded) => {
@@ -345,7 +375,12 @@ impl Search<'_> {
                 let choices = all_nodes().iter().filter(|it| all_but(*it).iter().all(is_free));
                 steps.extend(choices.map(|without| Step::RivalAcquires { without }));
             }
-            (Opponent::Waiting, RepairModel::Revoked | RepairModel::RevokedBesideStandby) => {
+            (
+                Opponent::Waiting,
+                RepairModel::Revoked
+                | RepairModel::RevokedBesideStandby
+                | RepairModel::RevokedAndHandedOver,
+            ) => {
                 steps.extend(all_nodes().iter().map(|without| Step::RevokerBegins { without }));
 
                 let is_free = |node: &NodeId| state.nodes[node.index()].owner().is_none();
@@ -407,8 +442,38 @@ impl Search<'_> {
                 state.nodes[node.index()].reserve(reservation(&nonce(STANDBY, 1)));
                 state.has_standby = false;
             }
+            Step::HandOver { has_same_addresses } => self.hand_over(state, has_same_addresses)?,
         }
         self.check_exclusion(state)
+    }
+
+    /// Replaces the holder's lock with one that has adopted its lease.
+    fn hand_over(&mut self, state: &mut State, has_same_addresses: bool) -> Result<(), Invariant> {
+        let Some(lease) = state.lock.lease() else { return Ok(()) };
+        let own = self.list(OWN_ADDRESSES);
+        let list = match self.bug {
+            _ if has_same_addresses => own,
+            Some(RepairBug::AdopterGuesses) => self.list(["n2", "n0", "n1"]),
+            _ => self.list(["a", "b", "c"]),
+        };
+        let probation = match self.bug {
+            Some(RepairBug::AdopterCountsAll) => 0,
+            _ => state.lock.probation(&own),
+        };
+        state.lock = Lock::adopt_on(self.config, state.now(), &list, &lease, probation);
+
+        state.messages.retain(|message| message.op.is_repair() && message.reply.is_none());
+        for message in &mut state.messages {
+            message.is_orphan = true;
+        }
+
+        state.may_hand_over = false;
+        self.reached.has_handed_over = true;
+        self.drain(state).map(drop)
+    }
+
+    fn list(&self, addresses: [&str; NODES]) -> NodeList {
+        NodeList::new(self.config.quorum(), addresses.into_iter().map(str::as_bytes))
     }
 
     fn execute(&self, state: &mut State, node: NodeId, op: &Op) -> Reply {
@@ -423,9 +488,12 @@ impl Search<'_> {
     }
 
     fn deliver(&mut self, state: &mut State, index: usize) -> Result<(), Invariant> {
-        let Message { id, op, reply, .. } = state.messages.remove(index);
+        let Message { id, op, reply, is_orphan, .. } = state.messages.remove(index);
         let reply = reply.unwrap_or_else(|| self.execute(state, id.node(), &op));
         self.reached.has_repaired |= op.is_repair() && matches!(reply, Reply::Accepted { .. });
+        if is_orphan {
+            return Ok(());
+        }
 
         state.lock.handle_reply(state.now(), id, reply);
         let is_extended = self.drain(state)?;
@@ -484,7 +552,13 @@ impl Search<'_> {
             } else {
                 state.lock = fork;
             }
-            state.messages.push(Message { id, op, reply: None, is_late: op.is_repair() });
+            state.messages.push(Message {
+                id,
+                op,
+                reply: None,
+                is_late: op.is_repair(),
+                is_orphan: false,
+            });
         }
     }
 
@@ -579,9 +653,12 @@ impl Search<'_> {
         history.note(steps.len() as u64 * STEP, Process::Harness, What::Violated { invariant });
 
         let end = match (invariant, self.model) {
-            (Invariant::Api, RepairModel::Revoked | RepairModel::RevokedBesideStandby) => {
-                "c0 renews its lock after it was revoked"
-            }
+            (
+                Invariant::Api,
+                RepairModel::Revoked
+                | RepairModel::RevokedBesideStandby
+                | RepairModel::RevokedAndHandedOver,
+            ) => "c0 renews its lock after it was revoked",
             (Invariant::Api, _) => "c0 renews its lock after c1 was granted it",
             (Invariant::Mutex, _) => "c0 and c1 believe at once that they hold the lock",
             _ => "a client believes that it holds the lock, but only a minority backs it",
@@ -604,6 +681,7 @@ impl Search<'_> {
                 let message = state.messages[index];
                 format!("c0 gets the reply of n{} to {message}", message.id.node().index())
             }
+            Step::Deliver(index) if state.messages[index].is_orphan => run(index),
             Step::Deliver(index) => format!("{}, and c0 gets the reply", run(index)),
             Step::Execute(index) => format!("{}, and its reply is delayed", run(index)),
             Step::Tick(_) => format!("{TICK_MS} ms passes"),
@@ -620,6 +698,10 @@ impl Search<'_> {
                 format!("c1 replaces the token on n{}, if it is there", node.index())
             }
             Step::StandbyReserves(node) => format!("n{} reserves its key for c2", node.index()),
+            Step::HandOver { has_same_addresses } => {
+                let addresses = if has_same_addresses { "the same" } else { "other" };
+                format!("c0 continues in a process that has {addresses} addresses for the nodes")
+            }
         }
     }
 }
@@ -655,13 +737,16 @@ impl State {
         let frame = TimeFrame { epoch: CLIENT_EPOCH, now, max_age: u64::MAX };
         let mut form = Dissector::new(frame, CLIENT_NAMES);
         (&self.lock, self.opponent, self.tenure, self.repaired_secretly).hash(&mut form);
-        (self.ticks, self.has_standby, self.crashes_left, self.late_left).hash(&mut form);
+        (self.ticks, self.crashes_left, self.late_left).hash(&mut form);
+        (self.has_standby, self.may_hand_over).hash(&mut form);
 
         let mut nodes: [u64; NODES] = std::array::from_fn(|node| {
             mix(digest(&form.nodes[node]), digest(&self.nodes[node].canonical_form(CLIENT_NAMES)))
         });
-        for Message { id, op, reply, is_late } in &self.messages {
+        for Message { id, op, reply, is_late, is_orphan } in &self.messages {
             let fields = Dissector::without_node_id(frame, CLIENT_NAMES, &(id, op, reply));
+            // An orphan's id has no further effect.
+            let fields = if *is_orphan { Vec::new() } else { fields };
             // Add the hashes, so that the order of messages does not matter.
             let node = &mut nodes[id.node().index()];
             *node = node.wrapping_add(mix(digest(&fields), u64::from(*is_late)));

@@ -58,7 +58,7 @@ fn an_outage_that_is_called_a_busy_lock_is_found() {
 
 #[test]
 fn bugs_of_repair_are_found_by_the_model() {
-    ["P1", "P2", "P3", "P4", "P5", "P6"].into_iter().for_each(is_found);
+    ["P1", "P2", "P3", "P4", "P5", "P6", "P7", "P8"].into_iter().for_each(is_found);
 }
 
 #[test]

@@ -34,8 +34,15 @@ struct Scenario {
     /// Whether the standbys get notifications. Otherwise they poll.
     listens: bool,
     are_readers: bool,
-    /// A planted bug, to show that the test can fail: repairs are dropped.
-    drops_repairs: bool,
+    bug: Option<Bug>,
+}
+
+/// A planted bug, to show that the test can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bug {
+    DropsRepairs,
+    /// A reader whose attempt has failed leaves the reservations of other readers in the key.
+    KeepsReservations,
 }
 
 #[test]
@@ -44,9 +51,8 @@ fn a_renewed_lock_survives_reboots_of_one_node_at_a_time() {
         let writers = [(0, false), (2, true), (4, true), (2, false)].map(|it| (it, false));
         let readers = [(4, true), (4, false)].map(|it| (it, true));
         for ((standbys, listens), are_readers) in writers.into_iter().chain(readers) {
-            let scenario =
-                Scenario { nodes, has_guard, standbys, listens, are_readers, drops_repairs: false };
-            let canary = Scenario { drops_repairs: true, ..scenario };
+            let scenario = Scenario { nodes, has_guard, standbys, listens, are_readers, bug: None };
+            let canary = Scenario { bug: Some(Bug::DropsRepairs), ..scenario };
 
             let mut postponed = 0;
             for seed in seeds(SEEDS) {
@@ -59,6 +65,14 @@ fn a_renewed_lock_survives_reboots_of_one_node_at_a_time() {
             assert!(postponed <= SEEDS * REBOOTS / 4, "{scenario:?}: {postponed}");
         }
     }
+}
+
+#[test]
+fn reservations_that_waiting_readers_leave_behind_keep_a_repair_out() {
+    let bug = Some(Bug::KeepsReservations);
+    let canary =
+        Scenario { nodes: 3, has_guard: false, standbys: 4, listens: true, are_readers: true, bug };
+    assert!(seeds(SEEDS).into_iter().any(|seed| World::new(canary, seed).run().is_err()));
 }
 
 enum Own {
@@ -206,8 +220,15 @@ impl World {
         let server = &mut self.servers[node.index()];
         let is_guarded = self.scenario.has_guard && matches!(op, Op::Acquire { .. });
 
+        // A node removes the reservations only if one command both releases and joins the queue.
+        if self.scenario.bug == Some(Bug::KeepsReservations)
+            && let Op::Release { token, position: Some(_) } = op
+        {
+            self.kernel.execute(&mut server.data, wall, id, &Op::Release { token, position: None });
+        }
+
         let (reply, notified) = if now < server.down_until
-            || (op.is_repair() && self.scenario.drops_repairs)
+            || (op.is_repair() && self.scenario.bug == Some(Bug::DropsRepairs))
         {
             (no_reply(id), Vec::new())
         } else if is_guarded && let Err(reply) = server.guard.check(wall, server.run_id, TTL_MS) {

@@ -6,7 +6,7 @@ use redlatch::{Error, Guard, LeaseParts, Options, Redlatch};
 use redlatch_core::embed::LeaseText;
 
 pub(crate) fn hand_over(guard: Guard) -> Result<String, Error> {
-    let LeaseParts { resources, token, fence, ttl, valid_until } = guard.into_parts()?;
+    let LeaseParts { resources, token, fence, ttl, valid_until, probation } = guard.into_parts()?;
     let valid_until = valid_until.duration_since(UNIX_EPOCH).unwrap_or_default();
     let text = LeaseText {
         version: LeaseText::VERSION,
@@ -15,6 +15,7 @@ pub(crate) fn hand_over(guard: Guard) -> Result<String, Error> {
         fence,
         ttl_ms: ttl.as_millis() as u64,
         valid_until_ms: valid_until.as_millis() as u64,
+        probation,
     };
     Ok(text.to_string())
 }
@@ -27,6 +28,7 @@ pub(crate) fn adopt(client: &Redlatch, text: &str, options: Options) -> Result<G
         fence: text.fence,
         ttl: Duration::from_millis(text.ttl_ms),
         valid_until: UNIX_EPOCH + Duration::from_millis(text.valid_until_ms),
+        probation: text.probation,
     };
     client.adopt(&parts, &options)
 }

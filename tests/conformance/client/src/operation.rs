@@ -202,7 +202,7 @@ fn outcome_of(error: &Error) -> &'static str {
     match error {
         _ if error.is_denied() => "denied",
         Error::Contended { .. } => "contended",
-        Error::NoQuorum { .. } => "outage",
+        Error::NoQuorum { .. } | Error::AtRisk { .. } => "outage",
         Error::DeadlineExceeded { .. } => "deadline",
         Error::Blocked { .. } => "blocked",
         Error::Lost { .. } => "lost",

@@ -2,11 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use redlatch::{LeaseParts, Loss, Redlatch};
+use redlatch::{Builder, LeaseParts, Loss, Redlatch};
 use redlatch_core::Token;
-use redlatch_tests::{Cluster, eventually, in_virtual_time};
+use redlatch_tests::{Cluster, client_builder, eventually, in_virtual_time};
 
-use crate::support::{FOREVER, client, contended, ends, hex, holder, invalid, options, start};
+use crate::support::{
+    FOREVER, client, contended, ends, hex, holder, invalid, options, ready, start,
+};
 
 /// Acquires a lock on every node and returns its lease.
 async fn parts_of(cluster: &Cluster, redlatch: &Redlatch, resource: &str) -> LeaseParts {
@@ -179,4 +181,25 @@ async fn several_resources_and_a_lock_without_a_fence_are_handed_over() {
     assert_eq!(guard.fence(), None);
     guard.extend().await.expect("an extension");
     cluster.release(guard).await;
+}
+
+#[tokio::test]
+async fn a_probation_outlasts_a_hand_over_to_a_client_that_lists_the_nodes_in_reverse() {
+    let (cluster, giver) = start(3);
+    let reversed = cluster.urls().iter().rev().fold(client_builder(), Builder::node);
+    let taker = ready(reversed.accept_other_nodes()).await;
+
+    for (emptied, is_held) in [(2, true), (0, false)] {
+        let renewed = options().ttl(Duration::from_secs(6)).renew_up_to(FOREVER);
+        let guard = cluster.granted(giver.acquire("job", renewed)).await;
+        cluster[2].command(&["DEL", "job"]);
+        cluster.taken("job").await;
+        let parts = guard.into_parts().expect("a lease");
+        assert_ne!(parts.probation, 0);
+
+        cluster[emptied].command(&["DEL", "job"]);
+        let guard = taker.adopt(&parts, &options()).expect("it is held");
+        assert_eq!(guard.extend().await.is_ok(), is_held, "node {emptied}");
+        cluster.command(&["DEL", "job"]);
+    }
 }

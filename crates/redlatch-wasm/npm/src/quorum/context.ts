@@ -74,10 +74,9 @@ export function createContext(
 
     const id = platform.random(8);
     const addresses = nodes.flatMap(({ address }) => address || []);
-    if (!acceptOtherNodes) {
-        const view = new DataView(id.buffer);
-        view.setUint32(0, core.set_node_list(encodeAll(addresses), isHttp, view.getUint32(0)));
-    }
+    const view = new DataView(id.buffer);
+    const head = view.getUint32(0);
+    view.setUint32(0, core.set_node_list(encodeAll(addresses), !acceptOtherNodes, isHttp, head));
 
     const sharesRequests = nodes.every((node) => !node.isHttp || node.sharesRequests);
     const ofHttp = sharesRequests ? Link.Pipelines : Link.Requests;

@@ -24,6 +24,8 @@ export interface Lease {
     readonly ttl_ms: number;
     /** When the lock ends, as `Date.now()` of the machine that handed it over. */
     readonly valid_until_ms: number;
+    /** Usually absent. Identifies the nodes that were just repaired, and must not vote yet. */
+    readonly valid_until?: string;
 }
 
 /**
@@ -38,6 +40,7 @@ export function handOver(lock: Lock): Lease {
     const left = Math.floor(lock.remaining());
     if (!lock.isValid) throw hold.notHeld();
 
+    const probation = hold.context.core.probation(hold.sender.lock as number);
     hold.handOver();
     const { token, fence, ttl } = hold;
     return {
@@ -47,6 +50,8 @@ export function handOver(lock: Lock): Lease {
         fence: fence || null,
         ttl_ms: Math.max(ttl, left),
         valid_until_ms: validUntil,
+        // A field of its own would make the Rust clients of 0.1.10 refuse the lease.
+        ...(probation !== 0 && { valid_until: `[probation=${probation}]` }),
     };
 }
 
@@ -63,7 +68,8 @@ export async function adopt(
     given: LockOptions = {},
 ): Promise<Lock> {
     const options = redlatch.withDefaults(given);
-    const { resources, token, fence, ttl_ms: ttl, valid_until_ms: until } = readLease(lease);
+    const fields = readLease(lease);
+    const { resources, token, fence, ttl_ms: ttl, valid_until_ms: until } = fields;
     const names = namesOf(resources);
     const context = await redlatch.ready();
 
@@ -78,7 +84,8 @@ export async function adopt(
         throw error;
     }
 
-    const adopted: Adopted = { token, remaining, fence: fence ?? 0 };
+    const probation = probationOf(fields);
+    const adopted: Adopted = { token, remaining, fence: fence ?? 0, probation };
     const hold = redlatch.adoptHold(context, names, ttl, options, adopted, {});
     return new Lock(names, hold, options);
 }
@@ -100,13 +107,21 @@ function readLease(given: Lease | string): Lease {
         throw new InvalidRequestError(`the lease has version ${version}; this package reads 1`);
     }
 
-    const hasNumbers = [version, fence ?? 0, ttl_ms, valid_until_ms].every(Number.isSafeInteger);
+    const numbers = [version, fence ?? 0, ttl_ms, valid_until_ms, probationOf(lease ?? {})];
+    const hasNumbers = numbers.every(Number.isSafeInteger);
     const isLease = hasNumbers && Array.isArray(resources) && typeof token === "string";
     if (isLease) return lease as Lease;
 
     throw new InvalidRequestError(
         "the input is not a lease; pass what `handOver` returned or `redlatch acquire` printed, unchanged",
     );
+}
+
+/** Returns the encoded nodes on probation: 0 for none, and `NaN` if the field is damaged. */
+function probationOf(lease: Partial<Lease>): number {
+    const [, rest = "0]"] = String(lease.valid_until).split("[probation=");
+    const probation = Number(/^(\d+)\]$/.exec(rest)?.[1]);
+    return probation < 2 ** 32 ? probation : NaN;
 }
 
 /** Parses JSON, or the CLI's one-line format: `redlatch-lease KEY=VALUE KEY=VALUE …`. */
@@ -116,7 +131,8 @@ function parseLease(text: string): Partial<Lease> {
 
     const pairs = words.map((word) => word.split(/=(.*)/, 2) as [string, string]);
     const resources = pairs.filter(([key]) => key === "resource").map(([, name]) => name);
-    const fields = pairs.map(([key, value]) => [key, key === "token" ? value : Number(value)]);
+    const isText = (key: string) => key === "token" || key === "valid_until";
+    const fields = pairs.map(([key, value]) => [key, isText(key) ? value : Number(value)]);
 
     return { ...Object.fromEntries(fields), resources: resources.map(decodeURIComponent) };
 }
