@@ -42,8 +42,9 @@ pub(super) struct Repairs {
     /// How many more extensions every node must accept, because an adopted lease has nodes on
     /// probation that this client cannot identify. Until then, `on_probation` is empty.
     unanimous_left: u8,
-    /// The latest extension. It is `None` before the first one, and for a lock that neither makes
-    /// repairs nor was adopted during a probation.
+    /// The latest extension, except that only a renewal replaces a renewal that was won. It is
+    /// `None` before the first one, and for a lock that neither makes repairs nor was adopted
+    /// during a probation.
     latest: Option<Extension>,
 }
 
@@ -113,6 +114,12 @@ impl Repairs {
 
     /// Records the start of an extension. Only a renewal leads to repairs.
     pub(super) const fn on_extension(&mut self, now: Instant, round: u32, is_renewal: bool) {
+        // Keep listening to the renewal. Work may extend its lock more often than a distant node
+        // can reply, and that node's replies would then never belong to the latest round.
+        if !is_renewal && matches!(self.latest, Some(it) if it.is_renewal && it.is_won) {
+            return;
+        }
+
         self.latest = Some(Extension {
             round,
             sent: now,
@@ -141,12 +148,18 @@ impl Repairs {
     }
 
     pub(super) fn on_reply(&mut self, id: &CommandId, reply: &Reply) {
-        // R7: ignore replies from earlier rounds. An acceptance in an earlier round may date from
-        // before the node lost the key.
-        let Some(latest) = self.latest.as_mut().filter(|it| it.round == id.round) else { return };
+        let Some(latest) = &mut self.latest else { return };
         let node = id.node;
 
         match (id.kind, reply) {
+            // The node has lost the key since the renewal. The next renewal will repair it.
+            (Kind::Extend, Reply::Rejected { .. }) if id.sent > latest.sent => {
+                latest.candidates.remove(node);
+                self.restored.remove(node);
+            }
+            // R7: ignore other rounds. An acceptance in an earlier round may date from before the
+            // node lost the key.
+            _ if id.round != latest.round => {}
             (Kind::Extend, Reply::Rejected { .. }) => {
                 latest.rejected.insert(node);
                 latest.candidates.remove(node);

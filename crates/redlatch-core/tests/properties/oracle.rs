@@ -325,9 +325,12 @@ impl Oracle {
                 let held = is_renewed && lease.is_some_and(|lease| lease.token == token);
                 ensure!(held, "{command:?}, but no such lease is being renewed (R22)");
                 let Some(history) = self.of(&token) else { return Ok(()) };
-                let round = history.rounds.last().copied().unwrap_or_default();
-                ensure!(round[index].is_rejected, "{command:?}: it has not rejected (R22)");
-                ensure!(votes_for(&round) >= majority, "{command:?} without a majority (R22)");
+                let rejected = || history.rounds.iter().filter(|round| round[index].is_rejected);
+                ensure!(rejected().count() > 0, "{command:?}: it has not rejected (R22)");
+                let is_won = rejected().any(|round| votes_for(round) >= majority);
+                ensure!(is_won, "{command:?} without a majority (R22)");
+                // The next repair needs a new rejection.
+                history.rounds.iter_mut().for_each(|round| round[index].is_rejected = false);
 
                 let node = &mut history.nodes[index];
                 node.sets_key(lives_until);

@@ -1,7 +1,7 @@
 //! The repair of nodes that have lost a held lock's key, and their probation (R22).
 
 use redlatch_core::recipes::mark::{MarkEnd, Marking};
-use redlatch_core::{Config, Event, Lock, Loss, NodeList, Renewal, Reply};
+use redlatch_core::{Command, Config, Event, Lock, Loss, NodeList, Renewal, Reply};
 
 use crate::support::{
     NO, Rig, UNKNOWN, YES, config, millis, node, quarantined, set, targets, token,
@@ -90,6 +90,27 @@ fn an_extension_repairs_once_a_renewal_is_due_and_later_renewals_keep_the_key() 
             assert!(rig.now() < expiry, "for {extended_for} ms");
         }
     }
+}
+
+#[test]
+fn a_distant_node_is_repaired_although_the_work_extends_before_each_of_its_replies() {
+    let mut rig = Rig::held(renewed());
+    let (mut in_flight, mut has_key) = (Vec::<Command>::new(), false);
+
+    for at in (0..renewed().ttl().millis()).step_by(100) {
+        rig.at(at).extend().expect("it is held");
+        rig.answers(0..2, YES);
+        rig.event();
+
+        for command in std::mem::take(&mut in_flight) {
+            has_key |= command.op.is_repair();
+            rig.reply(&command, if has_key { YES } else { NO });
+        }
+        in_flight.extend(rig.commands().into_iter().filter(|it| it.id.node() == node(2)));
+    }
+
+    assert!(has_key);
+    assert!(extend(&mut rig, [NO, YES, YES]), "it has passed its probation");
 }
 
 #[test]
