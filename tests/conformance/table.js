@@ -94,8 +94,8 @@ const passOn = (outcome, { from, to, between, edit = (lease) => lease }) => Obje
     assert.deepEqual(scene.works.fences, [fenceOf(first.message)]);
     await meanwhile({ ...rival, wait: 60_000 }, "ran")(scene);
 }, { call: { op: "adopt" } });
-/** Adds a probation to a line, as a client with other addresses would. */
-const withProbation = (lease) => `${lease} valid_until=[probation=1]`;
+/** Adds a probation to a line, for nodes that no client of three nodes can identify. */
+const withProbation = (lease) => `${lease} valid_until=[probation=65535]`;
 /** Takes the step once the client has sent this command twice. */
 const after = (command, step) => (scene) => scene.onCommand(command, () => step(scene));
 /** Takes the step for each node of a majority, before it gets the extension of a job's claim. */
