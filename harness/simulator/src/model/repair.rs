@@ -12,7 +12,8 @@
 //!   tick or is lost, except for a bounded number of *late* extensions.
 //! - A rival takes a majority in one step, and releases it in one step.
 //! - A revoker runs the shipped [`Revocation`].
-//! - The holder hands its lock over at most once, and only while a node is on probation.
+//! - The holder hands its lock over at most once, and only while a node is on probation. It does
+//!   not do so beside a standby, or if its extensions can be late.
 //! - Time ends after `Bounds::extensions` ticks, each of which has at most one renewal.
 //!
 //! A revocation breaks mutual exclusion on purpose, and so does a crash without a quarantine. In
@@ -88,12 +89,11 @@ pub(crate) enum RepairBug {
 }
 
 impl RepairModel {
-    /// All models. Together they take seconds.
-    pub const ALL: [Self; 6] = [
+    /// All models but `Revoked`, which the last two include. Together they take seconds.
+    pub const ALL: [Self; 5] = [
         Self::Alone,
         Self::Guarded,
         Self::Unguarded,
-        Self::Revoked,
         Self::RevokedBesideStandby,
         Self::RevokedAndHandedOver,
     ];
@@ -123,6 +123,10 @@ impl RepairModel {
     /// [`BoundsError`] if the bounds are invalid.
     pub fn explore(self, bounds: &Bounds, budget: &Budget) -> Result<Outcome, BoundsError> {
         self.explore_with(None, bounds, budget)
+    }
+
+    const fn hands_over(self) -> bool {
+        matches!(self, Self::Guarded | Self::Unguarded | Self::RevokedAndHandedOver)
     }
 
     pub(crate) fn explore_with(
@@ -292,12 +296,11 @@ impl Search<'_> {
 
     fn missing(&self) -> Vec<&'static str> {
         let must_notice = !matches!(self.model, RepairModel::Alone | RepairModel::Guarded);
-        let hands_over = self.model == RepairModel::RevokedAndHandedOver;
         [
             ("repaired", self.reached.has_repaired),
             ("counted-again", self.reached.has_counted_again),
             ("renewed-in-vain", self.reached.has_renewed_in_vain || !must_notice),
-            ("handed-over", self.reached.has_handed_over || !hands_over),
+            ("handed-over", self.reached.has_handed_over || !self.model.hands_over()),
         ]
         .into_iter()
         .filter_map(|(name, is_reached)| (!is_reached).then_some(name))
@@ -313,7 +316,7 @@ impl Search<'_> {
             opponent: Opponent::Waiting,
             tenure: Tenure::Unbroken,
             has_standby: self.model == RepairModel::RevokedBesideStandby,
-            may_hand_over: self.model == RepairModel::RevokedAndHandedOver,
+            may_hand_over: self.model.hands_over(),
             crashes_left: self.bounds.crashes,
             late_left: u8::from(self.model == RepairModel::Alone),
             repaired_secretly: NodeSet::EMPTY,
