@@ -49,9 +49,9 @@
 //!
 //! - The *record* is the history of what clients and nodes did in a run. A *sighting* is a poll of
 //!   a node that found a key changed.
-//! - The *judge* is the checker that turns a record into *findings*. Each finding has a *harm*, or
-//!   category, whose name is its *headline*, such as "two holders". A finding's *story* describes
-//!   what happened.
+//! - The *judge* is the checker that turns a record into *findings*. Each finding has a *problem*,
+//!   whose name is its *headline*, such as "two holders". A finding's *story* describes what
+//!   happened.
 //! - A finding is a *violation* if the client's capabilities should have prevented it, and
 //!   otherwise a *warning*. It is neither if the faults were bound to cause it, or if a stall may
 //!   have caused it.
@@ -59,17 +59,25 @@
 //! - A *baseline* is a file with the failures that a project accepts.
 //! - A *case* is the content of a run's report, and the *timeline* is the web page that shows it.
 
+#![cfg_attr(
+    not(feature = "cli"),
+    allow(dead_code, unused_imports, unreachable_pub, reason = "the CLI uses the rest")
+)]
+
 #[cfg(feature = "client")]
 pub use redlatch_simulator::client;
 pub use redlatch_simulator::{check, history, model, plan, report, sim};
 
+#[cfg(feature = "cli")]
+mod cli;
 #[cfg(feature = "demo")]
-#[doc(hidden)]
-pub mod demo;
+mod demo;
 #[cfg(feature = "embedded")]
 pub mod embedded;
 #[cfg(any(feature = "embedded", feature = "live"))]
 mod frames;
+#[doc(hidden)]
+pub mod internal;
 #[cfg(feature = "live")]
 pub mod live;
 #[cfg(any(feature = "embedded", feature = "live"))]

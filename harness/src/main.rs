@@ -1,7 +1,5 @@
 //! The `redlatch-harness` CLI.
 
-mod cli;
-
 fn main() -> std::process::ExitCode {
-    cli::main()
+    redlatch_harness::internal::cli()
 }

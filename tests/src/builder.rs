@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, FromRedisValue, IntoConnectionInfo, RedisConnectionInfo, RedisResult};
-use redlatch_harness::live::node::{ask, launch};
+use redlatch_harness::internal::{ask, launch};
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
 use tempfile::TempDir;

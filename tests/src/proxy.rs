@@ -124,7 +124,7 @@ impl Rule {
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`PATIENCE`](redlatch_harness::live::PATIENCE).
+    /// If that takes longer than [`PATIENCE`](redlatch_harness::internal::PATIENCE).
     pub async fn wait_struck(&self, n: usize) {
         self.0.wait_struck(n).await.unwrap_or_else(|error| panic!("{error}"));
     }
@@ -134,7 +134,7 @@ impl Rule {
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`PATIENCE`](redlatch_harness::live::PATIENCE).
+    /// If that takes longer than [`PATIENCE`](redlatch_harness::internal::PATIENCE).
     pub async fn wait_answered(&self, n: usize) {
         self.0.wait_answered(n).await.unwrap_or_else(|error| panic!("{error}"));
     }

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use redis::{FromRedisValue, RedisResult};
-use redlatch_harness::live::node::{ask, launch};
+use redlatch_harness::internal::{ask, launch};
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
 use tempfile::TempDir;

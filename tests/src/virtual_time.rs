@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use redlatch::environment::{self, Environment, Sleep};
-use redlatch_harness::live::node::clock_environment;
+use redlatch_harness::internal::clock_environment;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 

@@ -1,5 +1,5 @@
 //! Runs `redlatch-harness demo` without the rest of that CLI, which is slow to build.
 
 fn main() -> std::process::ExitCode {
-    redlatch_harness::demo::main(std::env::args().skip(1))
+    redlatch_harness::internal::demo(std::env::args().skip(1))
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use console::style;
-use redlatch_harness::live::adapter::check::{self, Mark, Point as RuleResult};
-use redlatch_harness::live::adapter::{AdapterCommand, adapters, folder as default_folder, native};
-use redlatch_harness::live::node::{Backend, Processes};
 
 use super::{CommandLine, Error, Verdict, quote};
+use crate::live::adapter::check::{self, Mark, Point as RuleResult};
+use crate::live::adapter::{AdapterCommand, adapters, folder as default_folder, native};
+use crate::live::node::{Backend, Processes};
 
 /// How many servers `adapter check` starts without `--servers`.
 const DEFAULT_SERVERS: usize = 5;

@@ -6,12 +6,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use redlatch_harness::check::Violation;
-use redlatch_harness::model::Story;
-use redlatch_harness::report::{Axis, Case, Shape};
 use redlatch_simulator::internal::{CaseResult, Files, Outcome, STEP, Suite, junit, write_case};
 
 use super::{Error, Verdict, commit, write};
+use crate::check::Violation;
+use crate::model::Story;
+use crate::report::{Axis, Case, Shape};
 
 /// The output paths for artefacts and the JUnit report.
 #[derive(Clone, Debug, clap::Args)]

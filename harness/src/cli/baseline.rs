@@ -13,8 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use redlatch_harness::live::judge::Harm;
-use redlatch_harness::live::scenario::SCENARIOS;
+use crate::live::finding::Problem;
+use crate::live::scenario::SCENARIOS;
 
 /// The scenario name that all random plans share.
 const RANDOM: &str = "random";
@@ -24,13 +24,13 @@ pub(crate) const UNKNOWN: &str = "unknown";
 pub(crate) const COMMAND_FAILS: &str = "command fails";
 /// The failure name if the user's command is stopped at its timeout.
 pub(crate) const COMMAND_HANGS: &str = "command hangs";
-pub(crate) const TWO_HOLDERS: &str = Harm::TwoHolders.headline();
+pub(crate) const TWO_HOLDERS: &str = Problem::TwoHolders.headline();
 /// The two failures that mean broken mutual exclusion. They are symptoms of the same bug, so a
 /// baseline that accepts one also accepts the other.
 ///
 /// Either symptom can appear in a run: it depends on whether another client tries to acquire while
 /// the lock is unprotected.
-const EXCLUSION_FAILURES: [&str; 2] = [TWO_HOLDERS, Harm::NoMajority.headline()];
+const EXCLUSION_FAILURES: [&str; 2] = [TWO_HOLDERS, Problem::NoMajority.headline()];
 
 const HEADER: &str = "\
 # Failures that this project accepts, as SCENARIO: FAILURE. With --baseline, redlatch-harness fails
@@ -177,7 +177,7 @@ fn parse_line(line: &str) -> Result<Vec<Accepted>, String> {
         SCENARIOS.iter().map(|scenario| scenario.name).chain([RANDOM]).collect();
     let scenario = find_name("scenario", scenario, &scenario_names)?;
 
-    let headlines = Harm::ALL.iter().map(|harm| harm.headline());
+    let headlines = Problem::ALL.iter().map(|problem| problem.headline());
     let failure_names: Vec<_> = headlines.chain([COMMAND_FAILS, COMMAND_HANGS, UNKNOWN]).collect();
     let mut entries = Vec::new();
     for text in failures.trim_end_matches(',').split(',') {

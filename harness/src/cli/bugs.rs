@@ -5,9 +5,6 @@
 
 use std::time::Instant;
 
-use redlatch_harness::live::count;
-use redlatch_harness::model::Budget;
-use redlatch_harness::report::Case;
 use redlatch_simulator::internal::CaseResult;
 use redlatch_simulator::internal::bugs::{
     BUGS, Entry, Evidence, Finding, Place as Checker, Report, Row, Verdict as Detection, run_one,
@@ -15,6 +12,9 @@ use redlatch_simulator::internal::bugs::{
 
 use super::artefacts::{self, OutputPaths};
 use super::{Error, Verdict, heading, spinner};
+use crate::live::count;
+use crate::model::Budget;
+use crate::report::Case;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

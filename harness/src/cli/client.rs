@@ -1,10 +1,9 @@
 //! The flags that choose the client under test: a bundled adapter, or the command that starts a
 //! custom adapter.
 
-use redlatch_harness::live::adapter::AdapterCommand;
-
 use super::adapter::{self, AdapterFolder};
 use super::{CommandLine, Error};
+use crate::live::adapter::AdapterCommand;
 
 /// The flags that select the client under test.
 #[derive(Clone, Debug, clap::Args)]

@@ -10,10 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redlatch_harness::live::adapter::Ability;
-use redlatch_harness::live::judge::{Cause, Found, Harm, Problem, Skipped};
-use redlatch_harness::live::run::{Judged, Rigor};
-use redlatch_harness::live::scenario::{Breaks, Scenario};
+use crate::live::adapter::Ability;
+use crate::live::finding::{Cause, Finding, Problem, Skipped};
+use crate::live::run::{Rigor, Run};
+use crate::live::scenario::{Breaks, Scenario};
 
 const KEY_LEFT_ADVICE: &str = "Such a key blocks others until it expires. To fail on this, declare \
                         `cleanup` in the adapter, or use --strict";
@@ -86,12 +86,12 @@ impl Findings {
 impl Entry {
     /// Creates an entry that has only a title, and no story.
     pub(crate) fn new(severity: Severity, title: &str) -> Self {
-        let rank = Harm::rank_of(title);
+        let rank = Problem::rank_of(title);
         Self { kind: Kind { severity, rank, title: title.to_owned(), cause: None }, story: None }
     }
 
     /// Returns the findings of a run, and the checks that it could not make.
-    pub(crate) fn all_from_run(run: &Judged, rigor: Rigor) -> Vec<Self> {
+    pub(crate) fn all_from_run(run: &Run, rigor: Rigor) -> Vec<Self> {
         let mut entries = Vec::new();
         for violation in run.violations() {
             entries.push(Self::from_finding(Severity::Failure, violation));
@@ -114,13 +114,13 @@ impl Entry {
         entries
     }
 
-    fn from_finding(severity: Severity, found: &Found) -> Self {
+    fn from_finding(severity: Severity, found: &Finding) -> Self {
         let mut story = found.summary();
-        if severity == Severity::Warning && found.harm() == Harm::KeyLeft {
+        if severity == Severity::Warning && found.problem == Problem::KeyLeft {
             story = format!("{story}. {KEY_LEFT_ADVICE}");
         }
 
-        let mut entry = Self::new(severity, found.harm().headline());
+        let mut entry = Self::new(severity, found.problem.headline());
         entry.kind.cause.clone_from(&found.cause);
         entry.story = Some(story);
         entry
@@ -149,12 +149,12 @@ impl Severity {
 /// A known limitation is a problem that follows from a missing ability. Without fencing tokens,
 /// nothing stops the late write of a former holder. Without a restart guard, a node that has lost
 /// its keys can vote for a second holder.
-fn known_limitation(run: &Judged, found: &Found) -> Option<&'static str> {
+fn known_limitation(run: &Run, found: &Finding) -> Option<&'static str> {
     let scenario = Scenario::named(&run.plan.scenario)?;
     let nodes_lose_keys = scenario.breaks != Breaks::Nothing;
-    let breaks_safety = found.finding.problem == Problem::Violated;
+    let breaks_safety = found.problem.is_unsafe();
     let is_due_to_lost_keys = nodes_lose_keys && breaks_safety;
-    let is_late_write = found.harm() == Harm::LateWrite;
+    let is_late_write = found.problem == Problem::LateWrite;
     if !is_due_to_lost_keys && !is_late_write {
         return None;
     }
@@ -176,18 +176,18 @@ fn known_limitation(run: &Judged, found: &Found) -> Option<&'static str> {
 mod tests {
     use std::time::Duration;
 
-    use redlatch_harness::live::judge::{Excuse, Finding};
+    use crate::live::finding::Excuse;
 
     use super::*;
 
     #[test]
     fn each_distinct_finding_has_one_line_and_the_worst_is_first() {
-        use Harm::{Hang, LossLate, TwoHolders, UnsafeCommand};
+        use Problem::{Hang, LossLate, TwoHolders, UnsafeCommand};
         use Severity::{Failure, Warning};
 
         let sent = |name: &str| Some(Cause::Command(name.to_owned()));
         let mut findings = Findings::default();
-        for (scenario, severity, harm, cause, story) in [
+        for (scenario, severity, problem, cause, story) in [
             ("calm", Warning, LossLate, Some(Cause::Rule("one")), "`scripted one`"),
             ("calm", Warning, LossLate, Some(Cause::Rule("two")), "`scripted two`"),
             ("two-hung", Failure, Hang, None, "c0 hung\nits output"),
@@ -197,8 +197,8 @@ mod tests {
             ("calm", Failure, UnsafeCommand, sent("PEXPIRE"), "c1 sent PEXPIRE"),
             ("calm", Failure, TwoHolders, None, "both"),
         ] {
-            let finding = Finding::new(harm, Duration::ZERO, None, story.to_owned());
-            let mut found = Found::new(finding, Excuse::Never);
+            let mut found =
+                Finding::new(problem, Excuse::Never, Duration::ZERO, None, story.to_owned());
             found.cause = cause;
             findings.add(scenario, Entry::from_finding(severity, &found));
         }

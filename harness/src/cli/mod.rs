@@ -48,9 +48,10 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use redlatch_harness::live::command_line::{CommandLine, quote};
-use redlatch_harness::live::file::read_text;
 use redlatch_simulator::internal::CaseResult;
+
+use crate::live::command_line::{CommandLine, quote};
+use crate::live::file::read_text;
 
 /// The time between two frames of a spinner.
 const SPINNER_TICK: Duration = Duration::from_millis(100);
@@ -154,7 +155,7 @@ impl Verdict {
 }
 
 /// Runs the subcommand. On an error, prints it and exits with the verdict `Unknown`.
-pub(crate) fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     match execute(Cli::parse()) {
         Ok(verdict) => verdict.into(),
         Err(error) => {
@@ -176,7 +177,7 @@ fn execute(cli: Cli) -> Result<Verdict, Error> {
         Command::Stress(args) => stress::run(&args),
         Command::Soak(args) => soak::run(&args),
         Command::Scorecard(args) => scorecard::run(&args),
-        Command::Demo { words } => Ok(match redlatch_harness::demo::main(words) {
+        Command::Demo { words } => Ok(match crate::demo::main(words) {
             code if code == ExitCode::SUCCESS => Verdict::Valid,
             code if code == ExitCode::FAILURE => Verdict::Violation,
             _ => Verdict::Unknown,

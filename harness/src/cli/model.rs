@@ -5,14 +5,14 @@
 
 use std::num::NonZeroUsize;
 
-use redlatch_harness::model::{self, Bounds, Budget};
-use redlatch_harness::sim::Shipped;
 use redlatch_simulator::internal::{
     CaseResult, Shared, every_commit, explore_shipped, nightly, with_readers,
 };
 
 use super::artefacts::{self, OutputPaths};
 use super::{Error, Verdict, heading, spinner};
+use crate::model::{self, Bounds, Budget};
+use crate::sim::Shipped;
 
 const MILLION: f64 = 1e6;
 /// The minimum elapsed time when computing a model's rate. A tiny model could otherwise cause a

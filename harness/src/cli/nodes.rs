@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use clap::ValueEnum;
-use redlatch_harness::live::adapter::{AdapterCommand, AdapterError, Limits};
-#[cfg(feature = "containers")]
-use redlatch_harness::live::node::Containers;
-use redlatch_harness::live::node::{self, Ability, Backend, External, Processes};
-use redlatch_harness::live::run::{self, RunError};
-use redlatch_harness::live::scenario::Pace;
 
 use super::{CommandLine, Error, quote};
+use crate::live::adapter::{AdapterCommand, AdapterError, Limits};
+#[cfg(feature = "containers")]
+use crate::live::node::Containers;
+use crate::live::node::{self, Ability, Backend, External, Processes};
+use crate::live::run::{self, RunError};
+use crate::live::scenario::Pace;
 
 /// The flags that select the nodes.
 #[derive(Clone, Debug, clap::Args)]
@@ -104,7 +104,7 @@ impl Nodes {
         }
 
         match run::introduce(&*self.backend()?, self.count(), adapter) {
-            Ok((_greeting, limits)) => Ok(limits),
+            Ok(hello) => Ok(hello.limits),
             // If `init` hangs, fail now. Each run would either hang as well, or go ahead without
             // knowing the client's limits and blame the client unfairly.
             Err(RunError::Adapter(error @ AdapterError::Hung { .. })) => Err(error.into()),

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngSeed, TestRunner};
-use redlatch_harness::live::count;
-use redlatch_harness::live::plan::{Fault, Plan};
-use redlatch_harness::live::random::Plans;
 
 use super::runs::{FinishedRun, Reporter, Runner};
 use super::{Error, Verdict};
+use crate::live::count;
+use crate::live::plan::{Fault, Plan};
+use crate::live::random::Plans;
 
 /// The time limit for shrinking a failure, unless `--budget` is set.
 const MAX_SHRINKING: Duration = Duration::from_mins(5);

@@ -11,14 +11,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use redlatch_core::settings::WAIT as DEFAULT_WAIT;
-use redlatch_harness::live::count;
-use redlatch_harness::live::node::Ability;
-use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::rehearsal::command as rehearsal;
-use redlatch_harness::live::rehearsal::command::{Rehearsed, Task};
-use redlatch_harness::live::scenario::Scenario;
-use redlatch_harness::plan::FaultKind;
-use redlatch_harness::report::Case;
 use redlatch_simulator::internal::{CaseResult, parse_seed};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -28,6 +20,14 @@ use super::nodes::Nodes;
 use super::runs::{Artefacts, FinishedRun, LeftOut, OnFinish, Reporter, Reports, Runner, Schedule};
 use super::scenarios::{Scenarios, Times, why_unsupported};
 use super::{CommandLine, Error, Verdict, heading, quote, random_seed};
+use crate::live::count;
+use crate::live::node::Ability;
+use crate::live::plan::Plan;
+use crate::live::rehearsal::command as rehearsal;
+use crate::live::rehearsal::command::{Rehearsed, Task};
+use crate::live::scenario::Scenario;
+use crate::plan::FaultKind;
+use crate::report::Case;
 
 /// How many lock keys `describe_locks` names at most.
 const MAX_LISTED_KEYS: usize = 20;
@@ -683,8 +683,8 @@ fn describe_outage_length(outage: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::live::scenario::Scenario;
     use clap::Parser;
-    use redlatch_harness::live::scenario::Scenario;
 
     use super::*;
 

@@ -7,17 +7,17 @@
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
-use redlatch_harness::check::Invariants;
-use redlatch_harness::client::Native;
-use redlatch_harness::live::plan::{check_kind, check_target};
-use redlatch_harness::plan::{FaultKind, Plan, Profile, Target};
-use redlatch_harness::report::Case;
-use redlatch_harness::sim::{Counterexample, replay};
 use redlatch_simulator::internal::{Sessions as StateMachine, Shared, parse_seed};
 
 use super::artefacts::OutputPaths;
 use super::sim::{SizesArg, Subject, SystemKind};
 use super::{Cli, Command, Error, Verdict, execute, heading, live, read};
+use crate::check::Invariants;
+use crate::client::Native;
+use crate::live::plan::{check_kind, check_target};
+use crate::plan::{FaultKind, Plan, Profile, Target};
+use crate::report::Case;
+use crate::sim::{Counterexample, replay};
 
 const PLAN_FILE: &str = "plan.json";
 const COMMAND_FILE: &str = "replay.txt";

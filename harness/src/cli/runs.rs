@@ -9,16 +9,17 @@ mod summary;
 
 use std::path::PathBuf;
 
-use redlatch_harness::live::plan::Plan;
-use redlatch_harness::report::Case;
 use redlatch_simulator::internal::CaseResult;
 
 use self::excerpt::gist;
-pub(crate) use self::reporter::Reporter;
 use super::artefacts::OutputPaths;
 use super::baseline::{Baseline, UNKNOWN};
 use super::findings::{Entry, Severity};
 use super::{Error, Verdict, read};
+use crate::live::plan::Plan;
+use crate::report::Case;
+
+pub(crate) use self::reporter::Reporter;
 
 /// How many times each scenario runs when a baseline is written.
 ///

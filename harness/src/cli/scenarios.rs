@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use redlatch_harness::live::node::Ability;
-use redlatch_harness::live::scale::Scale;
-use redlatch_harness::live::scenario::{Group, SCENARIOS, Scenario};
-
 use super::nodes::Nodes;
+use crate::live::node::Ability;
+use crate::live::scale::Scale;
+use crate::live::scenario::{Group, SCENARIOS, Scenario};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Scenarios {

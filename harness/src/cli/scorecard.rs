@@ -9,25 +9,25 @@ use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use redlatch_harness::check::Invariant;
-use redlatch_harness::live::adapter::{AdapterCommand, Limits};
-use redlatch_harness::live::campaign::{Job, campaign_at};
-use redlatch_harness::live::command_line::Source;
-use redlatch_harness::live::node::Ability;
-use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::run::{self, Judged, Rigor, Setup};
-use redlatch_harness::live::scale::Scale;
-use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
-use redlatch_harness::live::scorecard::{
-    Cell, Column, MIN_SEEN, Scorecard, WRITE_REJECTED, from_json, html, json, markdown_with,
-};
-use redlatch_harness::plan::FaultKind;
 use redlatch_simulator::internal::{parse_seed, write_case};
 
 use super::adapter::{self, AdapterFolder};
 use super::artefacts::slug;
 use super::nodes::Nodes;
 use super::{CommandLine, Error, Verdict, commit, heading, read, write};
+use crate::check::Invariant;
+use crate::live::adapter::{AdapterCommand, Limits};
+use crate::live::campaign::{Job, campaign};
+use crate::live::command_line::Source;
+use crate::live::node::Ability;
+use crate::live::plan::Plan;
+use crate::live::run::{self, Rigor, Run, Setup};
+use crate::live::scale::Scale;
+use crate::live::scenario::{SCENARIOS, Scenario, Sizes};
+use crate::live::scorecard::{
+    Cell, Column, MIN_SEEN, Scorecard, WRITE_REJECTED, from_json, html, json, markdown,
+};
+use crate::plan::FaultKind;
 
 /// Adapters that are examples rather than libraries.
 const EXAMPLES: [&str; 2] = ["plain", "toy"];
@@ -394,10 +394,17 @@ impl<'a> Table<'a> {
             client_jobs.retain(|job| job.setup.adapter.name == client.adapter.name);
 
             let scale = Scale::new(nodes.pace(), custom_ttl).within(client.limits);
-            campaign_at(client_jobs, parallelism, deadline, scale, |job, _, result| match result {
-                Ok(run) => self.record_run(job, &run, nodes_of(job, jobs).unwrap_or(nodes)),
-                Err(error) => self.record_untested(job, &error.to_string()),
-            });
+            campaign(
+                client_jobs,
+                parallelism,
+                deadline,
+                scale,
+                None,
+                |job, _, result| match result {
+                    Ok(run) => self.record_run(job, &run, nodes_of(job, jobs).unwrap_or(nodes)),
+                    Err(error) => self.record_untested(job, &error.to_string()),
+                },
+            );
         }
     }
 
@@ -417,7 +424,7 @@ impl<'a> Table<'a> {
     }
 
     /// Enters a finished run into its cell, and prints its result.
-    fn record_run(&mut self, job: &Job, run: &Judged, nodes: &Nodes) {
+    fn record_run(&mut self, job: &Job, run: &Run, nodes: &Nodes) {
         let Some(position) = self.position(job) else { return };
         let column = &mut self.card.clients[position.column];
         let cell = &mut column.cells[position.row];
@@ -426,8 +433,8 @@ impl<'a> Table<'a> {
         // capabilities they declare.
         let mut failures = Vec::new();
         for found in run.failures(Rigor::Strict) {
-            failures.push(found.harm().headline());
-            cell.add_named(found.harm().headline(), &found.story());
+            failures.push(found.problem.headline());
+            cell.add(found.problem.headline(), &found.story());
         }
         match run.verdict(Rigor::Strict) {
             run::Verdict::Untested(why) => return self.record_untested(job, &why.to_string()),
@@ -464,7 +471,7 @@ impl<'a> Table<'a> {
     }
 
     /// Writes the timeline of a run, and links its cell to it.
-    fn write_timeline(&mut self, run: &Judged, position: Position, nodes: &Nodes) {
+    fn write_timeline(&mut self, run: &Run, position: Position, nodes: &Nodes) {
         let column = &mut self.card.clients[position.column];
         let name = slug(&column.adapter);
         let folder = self.args.artefacts.join(format!("{name}-{}", run.plan.scenario));
@@ -494,7 +501,7 @@ fn nodes_of<'a>(job: &Job, jobs: &'a [ScheduledJob]) -> Option<&'a Nodes> {
 
 /// Copies the client's name and capabilities into its column, and adds this run's lost locks to the
 /// column's totals.
-fn update_client_details(column: &mut Column, run: &Judged) {
+fn update_client_details(column: &mut Column, run: &Run) {
     column.title.clone_from(&run.hello.name);
     column.caps.clone_from(&run.hello.abilities);
 
@@ -511,7 +518,7 @@ fn mark_inconclusive(cell: &mut Cell, why: &str) {
 }
 
 /// Describes the result of a run in one line.
-fn summary(run: &Judged, failures: &[&str]) -> String {
+fn summary(run: &Run, failures: &[&str]) -> String {
     let mut text = match failures {
         [] if run.unknown().is_some() => "unknown".to_owned(),
         [] => "passed".to_owned(),
@@ -532,13 +539,13 @@ fn print_result(job: &Job, result: &str) {
 ///
 /// If fencing tokens make an overlap of two holders harmless, the overlap is neither a violation
 /// nor a warning. The table must still show it.
-fn collect_remarks<'a>(run: &'a Judged, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
+fn collect_remarks<'a>(run: &'a Run, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
     let mut remarks = BTreeMap::new();
-    for finding in run.findings.iter().map(|found| &found.finding) {
+    for finding in &run.findings {
         // `Mutex` is broken by two holders, and `Witness` by a holder without a majority of nodes.
         let breaks_exclusion = matches!(finding.invariant, Invariant::Mutex | Invariant::Witness);
-        if breaks_exclusion && !failures.contains(&finding.headline()) {
-            remarks.insert(finding.headline(), finding.story.as_str());
+        if breaks_exclusion && !failures.contains(&finding.problem.headline()) {
+            remarks.insert(finding.problem.headline(), finding.message.as_str());
         }
     }
 
@@ -583,7 +590,7 @@ fn write_card(args: &Args, card: &Scorecard) -> Result<(), Error> {
 
     for path in &args.out {
         let text = match Format::of(path)? {
-            Format::Markdown => markdown_with(card, one_server.as_ref()),
+            Format::Markdown => markdown(card, one_server.as_ref()),
             Format::Json => json(card),
             Format::Html => html(&with_relative_links(card, path)),
         };

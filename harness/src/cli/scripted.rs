@@ -2,12 +2,12 @@
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand};
-use redlatch_harness::live::adapter::AdapterCommand;
-use redlatch_harness::live::scripted;
 
 use super::adapter::runtime;
 use super::client::Client;
 use super::{Error, Verdict};
+use crate::live::adapter::AdapterCommand;
+use crate::live::scripted;
 
 /// The id of the argument that names a *wrapper*: a program that runs a command under a lock, such
 /// as `redlatch run`.

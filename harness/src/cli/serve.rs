@@ -2,9 +2,8 @@
 
 use std::io::Write;
 
-use redlatch_harness::embedded::Cluster;
-
 use super::{Error, Verdict};
+use crate::embedded::Cluster;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

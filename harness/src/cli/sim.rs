@@ -7,11 +7,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use redlatch_harness::check::Invariants;
-use redlatch_harness::client::Native;
-use redlatch_harness::plan::Profile;
-use redlatch_harness::report::Case;
-use redlatch_harness::sim::{Failure, System, check};
 use redlatch_simulator::internal::{
     Campaign, CaseResult, Report, Sessions as StateMachine, Shared, Sizes,
     Verdict as CampaignVerdict, parse_seed,
@@ -20,6 +15,11 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::artefacts::{self, OutputPaths};
 use super::{CommandLine, Error, Verdict, heading, progress, quote};
+use crate::check::Invariants;
+use crate::client::Native;
+use crate::plan::Profile;
+use crate::report::Case;
+use crate::sim::{Failure, System, check};
 
 const MILLION: f64 = 1e6;
 

@@ -10,21 +10,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use redlatch_harness::check::Coverage;
-use redlatch_harness::live::campaign::{Job, campaign_at};
-use redlatch_harness::live::command_line::Source;
-use redlatch_harness::live::judge::Found;
-use redlatch_harness::live::node::Processes;
-use redlatch_harness::live::run::{self, Judged, Rigor, Setup};
-use redlatch_harness::live::scale::Scale;
-use redlatch_harness::live::scenario::{Pace, SCENARIOS, Sizes};
-use redlatch_harness::live::stress::{Stress, stress};
-use redlatch_harness::plan::Profile;
 use redlatch_simulator::internal::{Campaign, write_case};
 
 use super::adapter::{self, AdapterFolder};
 use super::stress::clients_command;
 use super::{CommandLine, Error, Verdict, commit, heading, live, random_seed, write};
+use crate::check::Coverage;
+use crate::live::campaign::{Job, campaign};
+use crate::live::command_line::Source;
+use crate::live::finding::Finding;
+use crate::live::node::Processes;
+use crate::live::run::{self, Rigor, Run, Setup};
+use crate::live::scale::Scale;
+use crate::live::scenario::{Pace, SCENARIOS, Sizes};
+use crate::live::stress::{Stress, stress};
+use crate::plan::Profile;
 
 /// The approximate length of a round, which runs every check once.
 const ROUND: Duration = Duration::from_mins(15);
@@ -257,16 +257,23 @@ impl Totals {
         let start = Instant::now();
         let scale = Scale::new(SIZES.pace, None);
         while Instant::now() < end {
-            campaign_at(shuffled_jobs(setups), PARALLELISM, Some(end), scale, |job, _, result| {
-                let adapter = &job.setup.adapter.name;
-                match result {
-                    Ok(run) => self.add_scenario_run(args, adapter, &run),
-                    Err(error) => {
-                        say!("{adapter}, {}: {error}", job.plan.scenario);
-                        self.note_doubt(adapter, &error.to_string());
+            campaign(
+                shuffled_jobs(setups),
+                PARALLELISM,
+                Some(end),
+                scale,
+                None,
+                |job, _, result| {
+                    let adapter = &job.setup.adapter.name;
+                    match result {
+                        Ok(run) => self.add_scenario_run(args, adapter, &run),
+                        Err(error) => {
+                            say!("{adapter}, {}: {error}", job.plan.scenario);
+                            self.note_doubt(adapter, &error.to_string());
+                        }
                     }
-                }
-            });
+                },
+            );
         }
 
         // Split the elapsed time evenly between the clients, because their runs were interleaved.
@@ -277,7 +284,7 @@ impl Totals {
     }
 
     /// Adds a conclusive run to the totals of its client, and records its failure if it has one.
-    fn add_scenario_run(&mut self, args: &Args, adapter: &str, run: &Judged) {
+    fn add_scenario_run(&mut self, args: &Args, adapter: &str, run: &Run) {
         match run.verdict(Rigor::Declared) {
             run::Verdict::Unknown(why) => return self.note_doubt(adapter, why),
             run::Verdict::Untested(why) => {
@@ -302,7 +309,7 @@ impl Totals {
     }
 
     /// Writes the timeline of a failed run, and records its failure.
-    fn record_scenario_failure(&mut self, args: &Args, adapter: &str, run: &Judged, found: &Found) {
+    fn record_scenario_failure(&mut self, args: &Args, adapter: &str, run: &Run, found: &Finding) {
         let mut replay = CommandLine::replay(Source::Scenario(&run.plan), run.scale);
         args.adapter_folder.add_to(&mut replay);
         replay.option("--adapter", adapter);
@@ -321,7 +328,7 @@ impl Totals {
         let test =
             Stress { clients: 40, resources: 10, nodes: 5, lasts, seed, command, plant: None };
 
-        let outcome = stress(&test, |_progress| {})?;
+        let outcome = stress(&Processes::new().without_clocks(), &test, |_progress| {})?;
         let has_failed = outcome.found > 0;
         if !has_failed && let Some(why) = outcome.unknown() {
             say!("stress: {why}");

@@ -5,14 +5,12 @@
 
 use std::time::{Duration, Instant};
 
-use redlatch_harness::live::count;
-use redlatch_harness::live::stress::{
-    Outcome, Stress, StressBug, clients as client_process, stress_on,
-};
 use redlatch_simulator::internal::parse_seed;
 
 use super::nodes::Nodes;
 use super::{Error, Verdict, heading, progress, random_seed};
+use crate::live::count;
+use crate::live::stress::{Outcome, Stress, StressBug, clients as client_process, stress};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Args {
@@ -65,7 +63,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let test = Stress { clients, resources, nodes, lasts, seed, command, plant };
     let began = Instant::now();
     let bar = progress(lasts.as_secs(), "s")?;
-    let outcome = stress_on(&*backend, &test, |counts| {
+    let outcome = stress(&*backend, &test, |counts| {
         bar.set_position(began.elapsed().as_secs());
         bar.set_message(format!("{} locks granted", counts.grants));
     })?;

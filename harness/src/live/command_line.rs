@@ -11,7 +11,7 @@ use super::secrets::hide_secrets;
 
 /// Where a replay command gets its plan from.
 #[derive(Clone, Copy, Debug)]
-pub enum Source<'a> {
+pub(crate) enum Source<'a> {
     /// The plan is regenerated from its scenario and its seed.
     Scenario(&'a Plan),
     File(&'a Path),
@@ -25,17 +25,17 @@ pub enum Source<'a> {
 /// A shell command line that runs `redlatch-harness`.
 #[derive(Debug)]
 #[must_use]
-pub struct CommandLine {
+pub(crate) struct CommandLine {
     arguments: Vec<String>,
 }
 
 impl CommandLine {
-    pub fn new(subcommand: &str) -> Self {
+    pub(crate) fn new(subcommand: &str) -> Self {
         Self { arguments: vec![subcommand.to_owned()] }
     }
 
     /// Begins the command that repeats a run. The caller adds the flags for nodes and clients.
-    pub fn replay(source: Source<'_>, scale: Scale) -> Self {
+    pub(crate) fn replay(source: Source<'_>, scale: Scale) -> Self {
         let mut command = Self::new("live");
         match source {
             Source::Scenario(plan) => {
@@ -56,27 +56,27 @@ impl CommandLine {
     }
 
     /// Appends one argument. The caller has to `quote` any text that comes from the user.
-    pub fn arg(&mut self, argument: impl Display) {
+    pub(crate) fn arg(&mut self, argument: impl Display) {
         self.arguments.push(argument.to_string());
     }
 
     /// Appends a flag and its value. As with `arg`, the value is not quoted.
-    pub fn option(&mut self, flag: &str, value: impl Display) {
+    pub(crate) fn option(&mut self, flag: &str, value: impl Display) {
         self.arg(flag);
         self.arg(value);
     }
 
     /// Appends a flag whose value is a duration, in whole milliseconds.
-    pub fn duration(&mut self, flag: &str, duration: Duration) {
+    pub(crate) fn duration(&mut self, flag: &str, duration: Duration) {
         self.option(flag, format!("{}ms", duration.as_millis()));
     }
 
-    pub fn seed(&mut self, seed: u64) {
+    pub(crate) fn seed(&mut self, seed: u64) {
         self.option("--seed", format!("{seed:#x}"));
     }
 
     /// Appends `--` and the user's own command, quoted. No flag can follow it.
-    pub fn user_command(&mut self, command: &[String]) {
+    pub(crate) fn user_command(&mut self, command: &[String]) {
         self.arg("--");
         // Hide secrets, because the user's shell may have expanded a variable such as
         // `$DB_PASSWORD` into an argument.
@@ -84,13 +84,13 @@ impl CommandLine {
     }
 
     #[must_use]
-    pub fn build(self) -> String {
+    pub(crate) fn build(self) -> String {
         format!("redlatch-harness {}", self.arguments.join(" "))
     }
 }
 
 /// Quotes an argument for a shell.
-pub fn quote(word: impl AsRef<OsStr>) -> String {
+pub(crate) fn quote(word: impl AsRef<OsStr>) -> String {
     // `try_quote` fails only on a NUL byte, which no command-line argument contains.
     shlex::try_quote(&word.as_ref().to_string_lossy()).unwrap_or_default().into_owned()
 }

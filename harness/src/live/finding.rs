@@ -6,205 +6,125 @@ use std::time::Duration;
 
 use crate::check::Invariant;
 
-/// Defines `Harm` from rows of `Variant (problem, invariant) headline: meaning`.
-macro_rules! harms {
-    ($($harm:ident ($problem:ident, $invariant:ident) $headline:literal: $meaning:literal,)*) => {
-        /// The failures that reports, baselines and the scorecard distinguish, the most severe
-        /// first.
-        #[doc(hidden)]
+/// Defines `Problem` from rows of `Variant (invariant) headline: meaning`.
+macro_rules! problems {
+    ($($problem:ident ($invariant:ident) $headline:literal: $meaning:literal,)*) => {
+        /// The kinds of failure that reports, baselines and the scorecard distinguish, the most
+        /// severe first.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-        pub enum Harm {
-            $($harm,)*
+        #[non_exhaustive]
+        pub enum Problem {
+            $(#[doc = concat!("`", $headline, "`: ", $meaning, ".")] $problem,)*
         }
 
-        impl Harm {
-            pub const ALL: &[Self] = &[$(Self::$harm,)*];
+        impl Problem {
+            pub(crate) const ALL: &[Self] = &[$(Self::$problem,)*];
 
-            /// Returns the harm's headline, which baselines store, and its meaning.
+            /// Returns the problem's name, such as "two holders", which baselines store.
             #[must_use]
-            pub const fn words(self) -> (&'static str, &'static str) {
+            pub const fn headline(self) -> &'static str {
                 match self {
-                    $(Self::$harm => ($headline, $meaning),)*
+                    $(Self::$problem => $headline,)*
                 }
             }
 
-            const fn parts(self) -> (Problem, Invariant) {
+            pub(crate) const fn meaning(self) -> &'static str {
                 match self {
-                    $(Self::$harm => (Problem::$problem, Invariant::$invariant),)*
+                    $(Self::$problem => $meaning,)*
+                }
+            }
+
+            const fn invariant(self) -> Invariant {
+                match self {
+                    $(Self::$problem => Invariant::$invariant,)*
                 }
             }
         }
     };
 }
 
-harms! {
-    TwoHolders (Violated, Mutex) "two holders":
+problems! {
+    TwoHolders (Mutex) "two holders":
         "two clients held the lock at once",
-    NoMajority (Violated, Witness) "holder without a majority":
+    NoMajority (Witness) "holder without a majority":
         "a client relied on a lock that too few nodes stored, so that another client could have \
          acquired it",
-    FenceOrder (Violated, FenceOrder) "fences out of order":
+    FenceOrder (FenceOrder) "fences out of order":
         "a fencing token was not higher than that of the previous holder",
-    UpdateLost (Violated, Resource) "update lost":
+    UpdateLost (Resource) "update lost":
         "the resource accepted a late write, although it had a fencing token",
-    ExpiredGrant (Violated, Api) "expired lock granted or extended":
+    ExpiredGrant (Api) "expired lock granted or extended":
         "an acquire or an extension succeeded after the validity had ended",
-    UnsafeCommand (Violated, LeaseSound) "unsafe command":
+    UnsafeCommand (LeaseSound) "unsafe command":
         "the client sent a command that would harm another holder if it arrived late",
-    FalseLoss (Violated, NoFalseLoss) "false loss report":
+    FalseLoss (NoFalseLoss) "false loss report":
         "the client reported a loss while its lock was valid",
-    Crash (Stuck, Termination) "crashes":
+    Crash (Termination) "crashes":
         "the process of a client ended, after it had been granted a lock",
-    LateWrite (LateWrite, Resource) "late write accepted":
+    LateWrite (Resource) "late write accepted":
         "the client has no fencing tokens, so a client that had lost its lock could overwrite \
          newer data",
-    Hang (Hung, Termination) "hangs":
+    Hang (Termination) "hangs":
         "an operation took 2 s longer than the ttl and its wait, or lasted a whole outage",
-    NoLock (Stuck, Progress) "no lock":
+    NoLock (Progress) "no lock":
         "no client could acquire the lock, although a majority of nodes worked",
-    KeyBeyondTtl (KeyBeyondTtl, NoGhost) "key outlives ttl":
+    KeyBeyondTtl (NoGhost) "key outlives ttl":
         "a node stored a key for longer than its ttl",
-    KeyLeft (KeyLeft, NoGhost) "key left behind":
+    KeyLeft (NoGhost) "key left behind":
         "after a failed attempt or a release, a key stayed on a node until its ttl had passed, \
          although the client could have removed it",
-    LossLate (LossLate, Termination) "late loss report":
+    LossLate (Termination) "late loss report":
         "the client reports lost locks, but reported one late or not at all",
-    ErrorUnclear (ErrorUnclear, Api) "unclear error":
+    ErrorUnclear (Api) "unclear error":
         "no client could reach a majority of nodes, but the error did not say so",
 }
 
-impl Harm {
-    #[must_use]
-    pub const fn headline(self) -> &'static str {
-        self.words().0
-    }
-
-    /// Returns a sort key for a stored headline. A headline that names no harm sorts last.
-    #[must_use]
-    pub fn rank_of(headline: &str) -> usize {
-        Self::ALL.iter().position(|harm| harm.headline() == headline).unwrap_or(usize::MAX)
-    }
-}
-
-/// The consequence of a finding for users of the lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Problem {
-    /// A safety rule was violated, for example by two holders or by fencing tokens out of order.
-    Violated,
-    /// The client has no fencing tokens, so the resource accepted a write from a former holder.
-    LateWrite,
-    /// An operation did not return.
-    Hung,
-    /// A free lock was not granted, no lock was granted or extended while most nodes were healthy,
-    /// or a client crashed.
-    Stuck,
-    /// A key outlived the requested ttl, or had no expiry.
-    KeyBeyondTtl,
-    /// A key remained on a node after a failed acquire or a release.
-    KeyLeft,
-    /// The loss of a lock was reported late, or never.
-    LossLate,
-    /// The client's error does not distinguish an outage from a lock that another client holds.
-    ErrorUnclear,
-}
-
 impl Problem {
-    /// Every problem, the most severe first.
-    #[doc(hidden)]
-    pub const ALL: [Self; 8] = [
-        Self::Violated,
-        Self::LateWrite,
-        Self::Hung,
-        Self::Stuck,
-        Self::KeyBeyondTtl,
-        Self::KeyLeft,
-        Self::LossLate,
-        Self::ErrorUnclear,
+    /// The problems that break a safety rule. `LateWrite` is not among them, because no lock
+    /// without fencing tokens can prevent it.
+    pub(crate) const UNSAFE: &[Self] = &[
+        Self::TwoHolders,
+        Self::NoMajority,
+        Self::FenceOrder,
+        Self::UpdateLost,
+        Self::ExpiredGrant,
+        Self::UnsafeCommand,
+        Self::FalseLoss,
     ];
 
-    /// Returns the problem's name and its meaning.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn words(self) -> (&'static str, &'static str) {
-        self.usual_harm().words()
+    pub(crate) fn is_unsafe(self) -> bool {
+        Self::UNSAFE.contains(&self)
     }
 
-    const fn usual_harm(self) -> Harm {
-        match self {
-            Self::Violated => Harm::TwoHolders,
-            Self::LateWrite => Harm::LateWrite,
-            Self::Hung => Harm::Hang,
-            Self::Stuck => Harm::NoLock,
-            Self::KeyBeyondTtl => Harm::KeyBeyondTtl,
-            Self::KeyLeft => Harm::KeyLeft,
-            Self::LossLate => Harm::LossLate,
-            Self::ErrorUnclear => Harm::ErrorUnclear,
-        }
+    /// Returns a sort key for a stored headline. A headline that names no problem sorts last.
+    pub(crate) fn rank_of(headline: &str) -> usize {
+        Self::ALL.iter().position(|problem| problem.headline() == headline).unwrap_or(usize::MAX)
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.usual_harm().headline())
+        f.write_str(self.headline())
     }
 }
 
-/// A problem that the judge found.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A problem that a run has shown. It is displayed with its headline and its story.
+#[derive(Clone, Debug)]
 pub struct Finding {
-    /// The violated invariant.
-    pub invariant: Invariant,
     /// The consequence for users of the lock.
     pub problem: Problem,
-    /// When the problem occurred.
+    /// The violated invariant, or the closest one.
+    pub invariant: Invariant,
+    /// When the problem occurred, counted from the start of the run.
     pub at: Duration,
     /// The index of the client concerned. `None` if the finding is not about one client.
     pub client: Option<usize>,
     /// A short description of what happened, which may end with advice.
-    pub story: String,
-}
-
-impl Finding {
-    /// Returns a short title, such as "two holders".
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn headline(&self) -> &'static str {
-        self.harm().headline()
-    }
-
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn new(harm: Harm, at: Duration, client: Option<usize>, story: String) -> Self {
-        let (problem, invariant) = harm.parts();
-        Self { invariant, problem, at, client, story }
-    }
-
-    pub(super) const fn harm(&self) -> Harm {
-        use Invariant::{FenceOrder, FenceUnique, HoldOrder};
-
-        match (self.problem, self.invariant) {
-            (Problem::Violated, Invariant::Witness) => Harm::NoMajority,
-            (Problem::Violated, FenceUnique | FenceOrder | HoldOrder) => Harm::FenceOrder,
-            (Problem::Violated, Invariant::Resource) => Harm::UpdateLost,
-            (Problem::Violated, Invariant::NoFalseLoss) => Harm::FalseLoss,
-            (Problem::Violated, Invariant::Api) => Harm::ExpiredGrant,
-            (Problem::Violated, Invariant::LeaseSound) => Harm::UnsafeCommand,
-            (Problem::Stuck, Invariant::Termination) => Harm::Crash,
-            (problem, _) => problem.usual_harm(),
-        }
-    }
-}
-
-/// A `Finding` with additional details. They need a separate type, because adding fields to
-/// `Finding` would break the stable public API.
-#[doc(hidden)]
-#[derive(Clone, Debug)]
-pub struct Found {
-    pub finding: Finding,
-    pub blame: Blame,
+    pub(crate) message: String,
+    pub(super) blame: Blame,
     /// The bug behind the finding, if known. Reports use it to keep different bugs with the same
-    /// harm apart.
-    pub cause: Option<Cause>,
+    /// problem apart.
+    pub(crate) cause: Option<Cause>,
     pub(super) excuse: Excuse,
     /// Whether a correct client could cause the same finding. If so, the finding is at most a
     /// warning.
@@ -216,9 +136,8 @@ pub struct Found {
 }
 
 /// How a finding counts against the client.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blame {
+pub(crate) enum Blame {
     /// The client declares that it prevents this.
     Violation,
     /// The client does not declare that it prevents this, or a correct client could look the same.
@@ -231,11 +150,10 @@ pub enum Blame {
 /// How long a stall of the machine must be to explain a finding. The variants are ordered from the
 /// shortest stall to the longest.
 ///
-/// The variant depends on the evidence for the finding, not on its `Harm`. For example, a stall can
+/// The variant depends on the evidence for the finding, not on its `Problem`. For example, a stall can
 /// explain why a key still exists, but not why a server reports too long a ttl for it.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Excuse {
+pub(crate) enum Excuse {
     /// A short stall can explain the finding: a call has failed, perhaps by timing out, or
     /// something came a little late.
     ShortStall,
@@ -249,9 +167,8 @@ pub enum Excuse {
 }
 
 /// The bug behind a finding, if the harness knows it.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cause {
+pub(crate) enum Cause {
     /// The client breaks the rule of this name.
     Rule(&'static str),
     SharedToken,
@@ -260,12 +177,21 @@ pub enum Cause {
     Command(String),
 }
 
-impl Found {
-    /// Wraps `finding`, with `Blame::Violation` as its initial blame.
-    #[must_use]
-    pub const fn new(finding: Finding, excuse: Excuse) -> Self {
+impl Finding {
+    /// Creates a finding, with `Blame::Violation` as its initial blame.
+    pub(crate) const fn new(
+        problem: Problem,
+        excuse: Excuse,
+        at: Duration,
+        client: Option<usize>,
+        message: String,
+    ) -> Self {
         Self {
-            finding,
+            problem,
+            invariant: problem.invariant(),
+            at,
+            client,
+            message,
             blame: Blame::Violation,
             cause: None,
             excuse,
@@ -275,11 +201,10 @@ impl Found {
         }
     }
 
-    #[must_use]
-    pub fn caused_by(self, cause: Cause) -> Self {
+    pub(super) fn caused_by(self, cause: Cause) -> Self {
         // Don't record a cause for a crash. A client that crashes breaks every rule, so the rule
         // does not identify the bug.
-        Self { cause: (self.harm() != Harm::Crash).then_some(cause), ..self }
+        Self { cause: (self.problem != Problem::Crash).then_some(cause), ..self }
     }
 
     /// Downgrades the finding to a warning.
@@ -287,38 +212,31 @@ impl Found {
         Self { blame: Blame::Warning, is_only_suspected: true, ..self }
     }
 
-    #[must_use]
-    pub const fn harm(&self) -> Harm {
-        self.finding.harm()
-    }
-
     /// Describes the finding in one line, without its details.
-    #[must_use]
-    pub fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         self.describe(&[]).lines().next().unwrap_or_default().to_owned()
     }
 
-    /// Describes the finding in full.
+    /// Describes what happened, its likely cause, and the faults that had begun.
     #[must_use]
     pub fn story(&self) -> String {
         self.describe(&self.details)
     }
 
     fn describe(&self, details: &[String]) -> String {
-        [std::slice::from_ref(&self.finding.story), &self.hints, details].concat().join(". ")
+        [std::slice::from_ref(&self.message), &self.hints, details].concat().join(". ")
     }
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.finding.headline(), self.story())
+        write!(f, "{}: {}", self.problem, self.story())
     }
 }
 
 /// A check that a run could not make.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Skipped {
+pub(crate) struct Skipped {
     /// The check that was skipped, as a sentence without its full stop. Reports group skipped
     /// checks by this title.
     pub title: String,

@@ -25,25 +25,19 @@ use std::time::Duration;
 use self::liveness::LossReport;
 pub(super) use self::progress::has_too_few_extensions;
 pub(super) use self::scaled_record::ScaledRecord;
-#[doc(hidden)]
-pub use super::finding::{Blame, Cause, Excuse, Found, Harm, Skipped};
-pub use super::finding::{Finding, Problem};
+use super::finding::{Excuse, Finding, Problem};
 use super::record::{End, Record};
 use super::scale::Scale;
 use crate::history::What;
 
 /// How long a line may take from the client that wrote it to the harness that reads it.
-#[doc(hidden)]
 pub const PIPE: Duration = Duration::from_millis(20);
 /// Overlaps shorter than this are ignored.
-#[doc(hidden)]
-pub const SHORTEST: Duration = Duration::from_millis(3);
+pub(crate) const SHORTEST: Duration = Duration::from_millis(3);
 /// How late a client may report a loss. It has to wake a thread and write a line to the harness.
-#[doc(hidden)]
-pub const LOSS_LATE: Duration = Duration::from_millis(250);
+pub(crate) const LOSS_LATE: Duration = Duration::from_millis(250);
 /// How long a client may take to remove its keys after a release or a failed acquire.
-#[doc(hidden)]
-pub const CLEAN_UP: Duration = Duration::from_millis(200);
+pub(crate) const CLEAN_UP: Duration = Duration::from_millis(200);
 /// The extra time that an operation gets before it counts as hung. Some clients limit their retries
 /// by count rather than by time, so they can overrun the wait that the harness requested.
 pub(super) const HANG_TOLERANCE: Duration = Duration::from_secs(2);
@@ -52,7 +46,7 @@ pub(super) const HANG_TOLERANCE: Duration = Duration::from_secs(2);
 pub(super) const MIN_STALL: Duration = Duration::from_millis(12);
 
 /// The result of judging a record.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Judgement {
     /// The findings, in order of time.
     pub findings: Vec<Finding>,
@@ -62,6 +56,7 @@ pub struct Judgement {
 
 /// Counts of the operations in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Counts {
     /// Locks granted.
     pub grants: usize,
@@ -81,29 +76,23 @@ pub struct Counts {
 
 /// Checks `record` against all of the judge's rules, and counts its operations.
 #[must_use]
-#[doc(hidden)]
 pub fn judge(record: &Record) -> Judgement {
     let record = ScaledRecord::new(record, Scale::ONE);
-    let findings = find_all(&record).into_iter().map(|found| found.finding).collect();
-    Judgement { findings, counts: counts(&record) }
+    Judgement { findings: find_all(&record), counts: counts(&record) }
 }
 
 /// Returns the findings of all rules, in order of time.
-pub(super) fn find_all(record: &ScaledRecord<'_>) -> Vec<Found> {
-    // Use `Excuse::Never`: a stall cannot explain a safety finding, because the safety rules use
-    // only times that no delay can have distorted.
-    let certain = |finding| Found::new(finding, Excuse::Never);
-    let mut findings: Vec<_> = safety::judge(record).into_iter().map(certain).collect();
-
+pub(super) fn find_all(record: &ScaledRecord<'_>) -> Vec<Finding> {
+    let mut findings = safety::judge(record);
     keys::judge(record, &mut findings);
     liveness::judge(record, &mut findings);
-    findings.sort_by_key(|found| found.finding.at);
+    findings.sort_by_key(|found| found.at);
     findings
 }
 
 /// Returns the findings that a stall may have hidden. The rules give a client extra time for each
 /// stall, and that allowance can also cover up a real bug. `found` has the findings that were
-/// reported anyway; a finding with the same `Harm` as one of them is left out.
+/// reported anyway; a finding with the same `Problem` as one of them is left out.
 pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) -> Vec<Finding> {
     if record.stalls.is_empty() {
         return Vec::new();
@@ -111,8 +100,7 @@ pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) ->
 
     // Judge the run again, without the allowances that the rules make for stalls.
     let without_stalls = Record { stalls: Vec::new(), ..Record::clone(record) };
-    let hidden = find_all(&record.for_other(&without_stalls));
-    let mut suspected: Vec<_> = hidden.into_iter().map(|found| found.finding).collect();
+    let mut suspected = find_all(&record.for_other(&without_stalls));
 
     // Also apply the looser forms of the rules for blocked calls and failing extensions. A stall
     // can shorten or delay the fault itself, and removing the stalls from the record does not undo
@@ -120,7 +108,7 @@ pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) ->
     suspected.extend(liveness::suspect_blocked_call(record));
     suspected.extend(progress::suspect_failing_extensions(record));
 
-    suspected.retain(|suspect| found.iter().all(|known| known.harm() != suspect.harm()));
+    suspected.retain(|suspect| found.iter().all(|known| known.problem != suspect.problem));
     suspected
 }
 

@@ -5,7 +5,7 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | [`rehearsal`] | servers that fail, for tests of your own code |
-//! | [`adapter`] | runs a lock client, written in any language, as a child process |
+//! | [`adapter`] | connects a lock client, written in any language, to the harness |
 //! | [`plan`] | one run of a scenario, drawn from a seed |
 //! | `random` | tests a lock client in `cargo test`, with random plans (feature `proptest`) |
 //! | [`run`] | the result of one plan |
@@ -13,62 +13,47 @@
 //! | [`proxy`] | a proxy in front of a node, which injects faults and logs commands |
 
 pub mod adapter;
-#[doc(hidden)]
-pub mod campaign;
-#[doc(hidden)]
-pub mod command_line;
+pub(crate) mod campaign;
+pub(crate) mod command_line;
 mod cues;
-#[doc(hidden)]
-pub mod file;
-mod finding;
+pub(crate) mod file;
+pub(crate) mod finding;
 mod host;
 mod inject;
-pub mod judge;
-#[doc(hidden)]
-pub mod network;
+pub(crate) mod judge;
+pub(crate) mod network;
 pub mod node;
-#[doc(hidden)]
-pub mod observe;
-mod pace;
+pub(crate) mod observe;
+pub(crate) mod pace;
 pub mod plan;
 pub mod process;
 pub mod proxy;
 #[cfg(feature = "proptest")]
 pub mod random;
-pub mod record;
+pub(crate) mod record;
 pub mod rehearsal;
 pub mod run;
-#[doc(hidden)]
-pub mod scale;
-#[doc(hidden)]
-pub mod scenario;
-#[doc(hidden)]
-pub mod scorecard;
-#[doc(hidden)]
-pub mod scripted;
+pub(crate) mod scale;
+pub(crate) mod scenario;
+#[cfg(feature = "cli")]
+pub(crate) mod scorecard;
+#[cfg(feature = "cli")]
+pub(crate) mod scripted;
 mod secrets;
-#[doc(hidden)]
-pub mod stress;
-#[doc(hidden)]
-pub mod text;
+#[cfg(feature = "cli")]
+pub(crate) mod stress;
+pub(crate) mod text;
 mod traffic;
 mod workload;
-#[doc(hidden)]
-pub mod workspace;
+pub(crate) mod workspace;
 
 use std::io::Write;
 use std::time::Duration;
 
-/// The timeout when waiting for a server or a thread. Requests to Docker have longer timeouts.
-///
-/// A server starts in about 20 ms and a container in 400 ms, and both reply within 1 ms. The rest
-/// is a margin for busy machines.
-#[doc(hidden)]
-pub const PATIENCE: Duration = Duration::from_secs(10);
+use self::pace::PATIENCE;
 
 /// Returns a number with its noun: `1 lock`, `2 locks`.
-#[doc(hidden)]
-pub fn count(number: usize, noun: &str) -> String {
+pub(crate) fn count(number: usize, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }

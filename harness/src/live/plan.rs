@@ -18,8 +18,7 @@ use super::count;
 use crate::plan::{FaultKind, PlanError, Target};
 
 /// The version of the JSON form.
-#[doc(hidden)]
-pub const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 /// The maximum length of a run, before scaling. Most runs take two seconds.
 pub(super) const MAX_RUN: Duration = Duration::from_mins(3);
 /// The lower bound for clock drift in calculations: a clock that runs at a tenth of the true speed.
@@ -32,7 +31,7 @@ pub(super) const TRUE_SPEED_PPM: f64 = 1e6;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// The version of the format, which must be [`VERSION`].
+    /// The version of the format, which must be 1.
     pub version: u32,
     /// The name of the scenario that generated the plan.
     pub scenario: String,
@@ -90,6 +89,7 @@ pub struct Work {
 /// The behavior of client 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum First {
     /// Client 0 behaves like the other clients.
     #[default]
@@ -122,6 +122,7 @@ pub struct Fault {
 /// step that a fault targets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Cue {
     /// The fault phase begins.
     #[default]
@@ -135,7 +136,6 @@ pub enum Cue {
 impl Plan {
     /// Serializes the plan as indented JSON.
     #[must_use]
-    #[doc(hidden)]
     pub fn to_json_pretty(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
@@ -144,7 +144,6 @@ impl Plan {
     ///
     /// # Errors
     /// [`PlanError`] for another version, an unknown field, or a plan that cannot be run.
-    #[doc(hidden)]
     pub fn from_json(json: &str) -> Result<Self, PlanError> {
         let plan: Self = serde_json::from_str(json).map_err(|e| PlanError::new(e.to_string()))?;
         check_version(plan.version, VERSION)?;
@@ -163,7 +162,6 @@ impl Plan {
 
     /// Returns whether the plan has a fault of this kind.
     #[must_use]
-    #[doc(hidden)]
     pub fn has(&self, kind: FaultKind) -> bool {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
@@ -222,8 +220,7 @@ impl Plan {
 ///
 /// # Errors
 /// [`PlanError`] if it does not, because the fault would do nothing.
-#[doc(hidden)]
-pub fn check_target(target: Target, nodes: u8, clients: u8) -> Result<(), PlanError> {
+pub(crate) fn check_target(target: Target, nodes: u8, clients: u8) -> Result<(), PlanError> {
     let exists = match target {
         Target::Node(node) => node < nodes,
         Target::Client(client) => client < clients,
@@ -246,8 +243,7 @@ pub fn check_target(target: Target, nodes: u8, clients: u8) -> Result<(), PlanEr
 ///
 /// # Errors
 /// [`PlanError`] if it cannot, as with a flush of a client or a pause of a link.
-#[doc(hidden)]
-pub fn check_kind(kind: FaultKind, target: Target) -> Result<(), PlanError> {
+pub(crate) fn check_kind(kind: FaultKind, target: Target) -> Result<(), PlanError> {
     use FaultKind as Kind;
 
     let of_nodes = matches!(
@@ -304,9 +300,8 @@ impl fmt::Display for Shape {
 
 impl Fault {
     /// Describes the fault, including its start time and duration.
-    #[doc(hidden)]
     #[must_use]
-    pub fn with_times(&self) -> String {
+    pub(crate) fn with_times(&self) -> String {
         match self.for_ms {
             0 => format!("at {} ms, {self}", self.at_ms),
             for_ms => format!("at {} ms for {for_ms} ms, {self}", self.at_ms),

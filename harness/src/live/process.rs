@@ -4,8 +4,8 @@
 //! runs. So on Linux, each child asks the kernel for SIGKILL when its parent dies
 //! (`PR_SET_PDEATHSIG`). That "parent" is the *thread* that forked, and threads of tests and
 //! runtimes end early; therefore all children are forked by one thread that lives as long as the
-//! process. Other systems have no such call, so there the cleanup script of
-//! [`workspace`](super::workspace) kills the servers.
+//! process. Other systems have no such call, so there the cleanup script of the
+//! harness's workspace kills the servers.
 
 use std::fs;
 use std::io;
@@ -40,9 +40,8 @@ static SPAWNER: Mutex<Option<Sender<Job>>> = Mutex::new(None);
 /// # Errors
 ///
 /// If the program or the forking thread cannot be started.
-#[doc(hidden)]
 #[cfg_attr(not(target_os = "linux"), expect(unused_mut, reason = "only Linux changes the command"))]
-pub fn spawn(mut command: Command) -> io::Result<Child> {
+pub(crate) fn spawn(mut command: Command) -> io::Result<Child> {
     #[cfg(target_os = "linux")]
     die_with_parent(&mut command);
 
@@ -136,11 +135,11 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a child that dies with this process, see [`spawn`].
+    /// Starts a child that dies with this process (on Linux).
     ///
     /// # Errors
     ///
-    /// As [`spawn`].
+    /// If the program cannot be started.
     pub fn start(mut command: Command) -> io::Result<Self> {
         // 0 creates a group with the child's id, so that signals reach its descendants too.
         command.process_group(0);
@@ -237,7 +236,7 @@ impl Process {
     ///
     /// # Errors
     ///
-    /// If the process is paused, or is still running after [`PATIENCE`].
+    /// If the process is paused, or is still running after 10 s.
     pub fn terminate(&mut self) -> io::Result<()> {
         if !self.is_running() {
             return Ok(());

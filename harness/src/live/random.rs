@@ -21,5 +21,6 @@ mod candidates;
 mod plans;
 mod subject;
 
-pub use self::plans::{Plans, plans};
+pub use self::plans::Plans;
+pub(crate) use self::plans::plans;
 pub use self::subject::Subject;

@@ -25,7 +25,6 @@ use crate::history::{Event, Process, What};
 
 /// The record of one run, on real servers or in the simulator.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct Record {
     /// How many nodes the clients used.
     pub nodes: usize,
@@ -125,7 +124,6 @@ impl Record {
 
 /// An acquire, and its outcome.
 #[derive(Clone, Debug, PartialEq)]
-#[doc(hidden)]
 pub struct Acquire {
     /// The client.
     pub client: usize,
@@ -151,7 +149,6 @@ impl Acquire {
 
 /// The outcome of an acquire.
 #[derive(Clone, Debug, PartialEq)]
-#[doc(hidden)]
 pub enum End {
     /// The lock was granted.
     Granted(Hold),
@@ -172,7 +169,6 @@ pub enum End {
 
 /// A lock that a client held.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[doc(hidden)]
 pub struct Hold {
     /// When the harness read the client's report of the grant.
     pub at: Duration,
@@ -210,7 +206,6 @@ impl Hold {
 
 /// An extension of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Extension {
     /// When the extension started.
     pub asked: Duration,
@@ -230,7 +225,6 @@ impl Extension {
 
 /// An interval in which the lock key of one resource on one node certainly had the same content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Kept {
     /// The node.
     pub node: usize,
@@ -252,7 +246,6 @@ impl Kept {
 
 /// The content of a node's key for a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Content {
     /// No key: the next client can lock it.
     Free,
@@ -292,7 +285,6 @@ pub struct FaultRecord {
 /// One of the final acquires of a run. It must be granted by its deadline, because all faults have
 /// ended and no client holds the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Demand {
     /// The client that requested the lock.
     pub client: usize,

@@ -23,8 +23,7 @@
 //! JavaScript.
 
 mod activity;
-#[doc(hidden)]
-pub mod command;
+pub(crate) mod command;
 mod exposure;
 mod guess;
 mod holders;
@@ -44,7 +43,7 @@ use super::network::Network;
 use super::node::{Backend, Node, Processes};
 use super::plan::{Fault, Plan};
 use super::proxy::{Link, Log};
-use super::record::FaultRecord;
+pub use super::record::FaultRecord;
 use super::run::{self, RunError, nodes::keep_on_disk};
 use super::scenario::{Focus, Pace, Scenario, Sizes};
 use crate::plan::{FaultKind, Keep, Target};

@@ -1,14 +1,9 @@
-//! One plan, carried out on real servers or in the simulator, and judged.
-//!
-//! ```text
-//!                       ┌─── run ────┐
-//! Scenario ──▶ Plan ────┤            ├──▶ Record ──judge──▶ Run
-//!                       └─ simulate ─┘
-//! ```
+//! The result of running a plan: a [`Run`] with its [`Finding`]s, or a [`RunError`].
 
 mod context;
-pub(super) mod judged;
+pub(crate) mod execute;
 pub(super) mod nodes;
+pub(super) mod outcome;
 mod pulse;
 mod simulation;
 mod skew;
@@ -16,62 +11,19 @@ mod stage;
 mod verdict;
 
 use std::fmt;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::time::timeout;
-
-use self::context::Context;
-#[doc(hidden)]
-pub use self::judged::{Judged, Rigor, Verdict};
-use self::stage::{MAX_SLOW_START, Recording, Stage};
-use self::verdict::FinishedRun;
-use super::adapter::{
-    Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Limits, MAX_START, Options,
-};
-use super::judge::{Finding, Judgement};
-use super::node::{Backend, NodeError, clock};
-use super::plan::{MAX_RUN, Plan};
-use super::scale::Scale;
-use super::scenario::{RANDOM, SCENARIOS, Scenario};
-use super::show_progress;
-use crate::report::Case;
-use crate::sim::System;
+pub(super) use self::execute::scenario;
+pub(crate) use self::execute::{Setup, introduce, run, simulate};
+pub use self::outcome::Run;
+pub(crate) use self::outcome::{Rigor, Verdict};
+use super::adapter::AdapterError;
+pub use super::finding::{Finding, Problem};
+pub use super::judge::Counts;
+use super::node::NodeError;
 
 /// The pause between two checks of a condition that a run waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// The nodes and the client with which a plan is run.
-#[derive(Debug)]
-#[doc(hidden)]
-pub struct Setup {
-    /// The backend that provides the nodes.
-    pub backend: Arc<dyn Backend + Send + Sync>,
-    /// The command that starts the client under test.
-    pub adapter: AdapterCommand,
-    /// The prefix of resource names, so that runs on the same server do not collide.
-    pub prefix: String,
-}
-
-/// The result of running a plan.
-#[derive(Debug)]
-pub struct Run {
-    /// The plan.
-    pub plan: Plan,
-    /// The client's description of itself.
-    pub hello: Hello,
-    /// All findings, and the numbers of grants, extensions, losses and writes.
-    pub judgement: Judgement,
-    /// Findings that the client claims to prevent.
-    pub violations: Vec<Finding>,
-    /// Findings that the client does not claim to prevent, or that a correct client could cause
-    /// too. A finding for which the client is not to blame appears only in `judgement`.
-    pub warnings: Vec<Finding>,
-    /// Why the run is inconclusive. `None` if it is conclusive.
-    pub unknown: Option<String>,
-    /// The content of the run's report, from which its timeline and other files are written.
-    pub case: Case,
-}
 
 /// Why a plan could not be carried out, or has not passed.
 #[derive(thiserror::Error)]
@@ -101,179 +53,5 @@ pub enum RunError {
 impl fmt::Debug for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
-    }
-}
-
-/// Starts a client to learn its capabilities and its limits.
-///
-/// # Errors
-/// If the client or the nodes do not start.
-#[doc(hidden)]
-pub fn introduce(
-    backend: &dyn Backend,
-    nodes: u8,
-    command: &AdapterCommand,
-) -> Result<(Hello, Limits), RunError> {
-    let servers = backend.start_with_true_clocks(nodes.into())?;
-
-    // The client acquires no lock, so any plausible settings will do.
-    let options = Options {
-        max_ttl: Duration::from_secs(1),
-        restart_guard: true,
-        node_timeout: Some(Duration::from_millis(160)),
-    };
-    let urls = servers.iter().map(|server| server.url()).collect();
-    let init = Init { nodes: urls, client: "c0".into(), options };
-
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (adapter, hello) = runtime.block_on(start_patiently(command, &init, MAX_START))?;
-    Ok((hello, adapter.limits))
-}
-
-/// Starts a client. If it does not start within `first_timeout`, tries once more with the timeout
-/// `MAX_SLOW_START`.
-async fn start_patiently(
-    command: &AdapterCommand,
-    init: &Init,
-    first_timeout: Duration,
-) -> Result<(Adapter, Hello), AdapterError> {
-    match Adapter::start(command, init, first_timeout).await {
-        Err(error @ AdapterError::Hung { .. }) => {
-            show_progress(&format!(
-                "the client starts again with more time: {error}. Does it flush each line?"
-            ));
-            Adapter::start(command, init, MAX_SLOW_START).await
-        }
-        started => started,
-    }
-}
-
-/// Carries `plan` out on real servers, and judges the record. Blocks for a few seconds.
-///
-/// `Ok` does not mean that the client has passed: see [`Run::violations`] and [`Run::unknown`]. In
-/// a test, use `random::Subject`, which turns both into errors.
-///
-/// # Errors
-/// [`RunError`] if the plan could not be carried out.
-#[doc(hidden)]
-pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
-    run_at(setup, plan, Scale::ONE).map(Judged::into_run)
-}
-
-/// Like `run`, but multiplies all times by `scale`.
-#[doc(hidden)]
-pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<Judged, RunError> {
-    let untested = |why: &str| Ok(Judged::impossible(&setup.adapter.name, plan, scale, why));
-    if plan.has_skew() && clock::preload().is_none() {
-        return untested(skew::NO_LIBFAKETIME);
-    }
-    match play_and_judge(setup, plan, scale) {
-        Err(error) if plan.has_skew() && skew::may_cause(&error) => untested(&error.to_string()),
-        result => result,
-    }
-}
-
-fn play_and_judge(setup: &Setup, plan: &Plan, scale: Scale) -> Result<Judged, RunError> {
-    let scenario = &scenario_of(plan)?;
-    let origin = Instant::now();
-    let max_run = scale.of(MAX_RUN);
-    let scaled_plan = &scale.plan(plan);
-    let stage = Stage::new(setup, scenario, scaled_plan, scale, origin)?;
-
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let played = runtime.block_on(async { timeout(max_run, stage.play()).await });
-    // Don't wait for tasks that are still blocked. They finish on their own.
-    runtime.shutdown_background();
-
-    let Ok(recording) = played else {
-        let message = format!("the run did not end within {max_run:?}");
-        return Err(std::io::Error::new(std::io::ErrorKind::TimedOut, message).into());
-    };
-    let Recording { record, hello, context } = recording?;
-
-    let finished = FinishedRun {
-        scenario,
-        original_plan: plan,
-        plan: scaled_plan,
-        scale,
-        record: &record,
-        context: &context,
-        hello,
-        elapsed: origin.elapsed(),
-    };
-    Ok(finished.judge())
-}
-
-/// Carries `plan` out in the simulator, with a lock that claims these abilities, and judges it as
-/// [`run`] does. Equal plans give equal runs.
-///
-/// # Errors
-/// [`RunError`] if the plan has too many nodes or clients, or a fault that is not simulated.
-#[doc(hidden)]
-pub fn simulate(system: &impl System, abilities: &[Ability], plan: &Plan) -> Result<Run, RunError> {
-    simulate_at(system, abilities, plan, Scale::ONE).map(Judged::into_run)
-}
-
-/// Like `simulate`, but multiplies all times by `scale`.
-#[doc(hidden)]
-pub fn simulate_at(
-    system: &impl System,
-    abilities: &[Ability],
-    plan: &Plan,
-    scale: Scale,
-) -> Result<Judged, RunError> {
-    let scenario = &scenario_of(plan)?;
-    let origin = Instant::now();
-    let scaled_plan = &scale.plan(plan);
-    let record = simulation::play(system, abilities, scenario, scaled_plan, scale)
-        .map_err(|error| RunError::Plan(error.to_string()))?;
-
-    // A simulated client sends no reply to `init`, so create its `Hello` here. `key` is the
-    // template for the name of a lock's key.
-    let hello =
-        Hello { name: "simulated".into(), abilities: abilities.into(), key: "{resource}".into() };
-    let finished = FinishedRun {
-        scenario,
-        original_plan: plan,
-        plan: scaled_plan,
-        scale,
-        record: &record,
-        context: &Context::default(),
-        hello,
-        elapsed: origin.elapsed(),
-    };
-    Ok(finished.judge())
-}
-
-/// Returns the scenario that `plan` names, adjusted to the plan's faults. The adjustment waives the
-/// guarantees that no client can keep under those faults.
-fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {
-    // Check separately for `RANDOM`, the scenario that random plans name. It is not in `SCENARIOS`,
-    // because it generates no faults: each random plan brings its own.
-    let named = if plan.scenario == RANDOM.name { &RANDOM } else { scenario(&plan.scenario)? };
-    Ok(named.adjusted_to(plan))
-}
-
-/// Looks up a scenario. The error lists the valid names.
-pub(super) fn scenario(name: &str) -> Result<&'static Scenario, RunError> {
-    Scenario::named(name).ok_or_else(|| {
-        let names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
-        RunError::Plan(format!("there is no scenario {name:?}; choose from {}", names.join(", ")))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_client_that_starts_too_slowly_gets_more_time_to_name_its_limits() {
-        let hello = r#"{"id":1,"ok":true,"name":"slow","caps":[],"one_server":true}"#;
-        let script = format!("read line; sleep 0.1; echo '{hello}'; read line");
-        let command = AdapterCommand::from(["sh", "-c", script.as_str()]);
-        let init = Init { nodes: Vec::new(), client: "c0".into(), options: Options::default() };
-
-        let started = start_patiently(&command, &init, Duration::ZERO).await;
-        assert!(started.is_ok_and(|(adapter, _)| adapter.limits.is_one_server));
     }
 }

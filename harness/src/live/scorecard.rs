@@ -16,20 +16,17 @@ mod markdown;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::html::html;
+pub(crate) use self::html::html;
 pub use self::markdown::markdown;
-#[doc(hidden)]
-pub use self::markdown::markdown_with;
 use super::adapter::Ability;
-use super::judge::{Harm, Problem};
+use super::finding::Problem;
 use super::scenario::{Breaks, Scenario};
 
 /// How many runs must have a finding to confirm it. A single occurrence may be due to a busy
 /// machine.
-pub const MIN_SEEN: usize = 2;
+pub(crate) const MIN_SEEN: usize = 2;
 
 /// The headline of the only finding that is harmless: a fencing token stopped a late write.
-#[doc(hidden)]
 pub const WRITE_REJECTED: &str = "late write rejected";
 
 /// The results of each client in each scenario.
@@ -80,7 +77,7 @@ pub struct Cell {
     pub runs: usize,
     /// The findings of those runs, the most severe first.
     #[serde(flatten, with = "separate_remarks")]
-    pub found: Vec<Found>,
+    pub found: Vec<Tally>,
     /// Why no run was conclusive, if none was.
     pub unknown: Option<String>,
     /// The command that repeats one run of this cell: the run in `timeline`, if there is one.
@@ -91,7 +88,7 @@ pub struct Cell {
 
 /// One kind of finding in a cell.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
+pub struct Tally {
     /// The headline, such as "two holders".
     pub problem: String,
     /// How many runs had this finding.
@@ -130,21 +127,13 @@ impl Column {
 
 impl Cell {
     /// Counts a failure of one run.
-    pub fn add(&mut self, problem: Problem, story: &str) {
-        let (headline, _meaning) = problem.words();
-        self.add_named(headline, story);
-    }
-
-    /// Counts a failure with this headline.
-    #[doc(hidden)]
-    pub fn add_named(&mut self, headline: &str, story: &str) {
-        self.record(Found::new(headline, story));
+    pub fn add(&mut self, headline: &str, story: &str) {
+        self.record(Tally::new(headline, story));
     }
 
     /// Counts a remark, such as two holders whose fencing tokens protected the resource.
-    #[doc(hidden)]
     pub fn add_remark(&mut self, headline: &str, story: &str) {
-        self.record(Found::new(headline, story).into_remark());
+        self.record(Tally::new(headline, story).into_remark());
     }
 
     /// Returns whether a finding needs more runs to be confirmed.
@@ -154,7 +143,7 @@ impl Cell {
     }
 
     /// Returns the confirmed failures.
-    pub fn told(&self) -> impl Iterator<Item = &Found> {
+    pub fn told(&self) -> impl Iterator<Item = &Tally> {
         self.confirmed_findings().filter(|finding| !finding.is_remark)
     }
 
@@ -166,8 +155,8 @@ impl Cell {
 
         // If the cell has `TwoHolders`, omit `NoMajority` as redundant: two holders cannot both
         // have a majority, so the first finding implies the second.
-        if headlines.contains(&Harm::TwoHolders.headline()) {
-            headlines.retain(|headline| *headline != Harm::NoMajority.headline());
+        if headlines.contains(&Problem::TwoHolders.headline()) {
+            headlines.retain(|headline| *headline != Problem::NoMajority.headline());
         }
 
         let symbol = match self.status() {
@@ -179,7 +168,6 @@ impl Cell {
     }
 
     /// Returns whether the table marks this cell as passed.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_passed(&self) -> bool {
         matches!(self.status(), Status::Passed)
@@ -191,7 +179,7 @@ impl Cell {
     /// although `live` accepts it. That way, two holders get the same symbol whether or not the
     /// client has fencing tokens.
     fn status(&self) -> Status {
-        if self.confirmed_findings().any(Found::is_harmful) {
+        if self.confirmed_findings().any(Tally::is_harmful) {
             Status::Failed
         } else if self.unknown.is_some() {
             Status::Untested
@@ -200,12 +188,12 @@ impl Cell {
         }
     }
 
-    fn confirmed_findings(&self) -> impl Iterator<Item = &Found> {
+    fn confirmed_findings(&self) -> impl Iterator<Item = &Tally> {
         self.found.iter().filter(|finding| finding.is_confirmed())
     }
 
     /// Adds a finding, or increments the count of an earlier finding with the same headline.
-    fn record(&mut self, finding: Found) {
+    fn record(&mut self, finding: Tally) {
         match self.found.iter_mut().find(|earlier| earlier.problem == finding.problem) {
             Some(earlier) => earlier.seen += 1,
             None => self.found.push(finding),
@@ -214,14 +202,14 @@ impl Cell {
     }
 }
 
-impl Found {
+impl Tally {
     /// Creates a finding that one run has had. It is a failure unless `into_remark` follows.
     fn new(headline: &str, story: &str) -> Self {
         Self {
             problem: headline.to_owned(),
             seen: 1,
             story: story.to_owned(),
-            rank: Harm::rank_of(headline),
+            rank: Problem::rank_of(headline),
             is_remark: false,
         }
     }
@@ -243,17 +231,17 @@ impl Found {
 mod separate_remarks {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::Found;
+    use super::Tally;
 
     #[derive(Serialize, Deserialize)]
     struct Lists {
-        found: Vec<Found>,
+        found: Vec<Tally>,
         #[serde(default)]
-        remarks: Vec<Found>,
+        remarks: Vec<Tally>,
     }
 
     pub(super) fn serialize<S: Serializer>(
-        findings: &[Found],
+        findings: &[Tally],
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         let (remarks, failures) = findings.iter().cloned().partition(|finding| finding.is_remark);
@@ -262,10 +250,10 @@ mod separate_remarks {
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(
         deserializer: D,
-    ) -> Result<Vec<Found>, D::Error> {
+    ) -> Result<Vec<Tally>, D::Error> {
         let lists = Lists::deserialize(deserializer)?;
         let mut findings = lists.found;
-        findings.extend(lists.remarks.into_iter().map(Found::into_remark));
+        findings.extend(lists.remarks.into_iter().map(Tally::into_remark));
         Ok(findings)
     }
 }

@@ -3,13 +3,13 @@
 /// Removes the escape sequences for terminals, such as colors and links, and the control characters
 /// other than white space.
 #[must_use]
-pub fn without_ansi(line: &str) -> String {
+pub(crate) fn without_ansi(line: &str) -> String {
     anstream::adapter::strip_str(line).to_string()
 }
 
 /// Returns the words within the first `max_chars` characters, and `…` if there are more.
 #[must_use]
-pub fn shorten(text: &str, max_chars: usize) -> String {
+pub(crate) fn shorten(text: &str, max_chars: usize) -> String {
     let Some((end, next)) = text.char_indices().nth(max_chars) else { return text.to_owned() };
     let with_next = &text[..end + next.len_utf8()];
 

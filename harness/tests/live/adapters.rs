@@ -7,9 +7,8 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_harness::live::adapter::{
-    Adapter, AdapterCommand, AdapterError, Init, Options, adapters, check,
-};
+use redlatch_harness::internal::{Adapter, Init, Options, adapters, rules};
+use redlatch_harness::live::adapter::{AdapterCommand, AdapterError};
 use redlatch_harness::live::node::{Backend, Node, Processes};
 
 const HARNESS: &str = env!("CARGO_BIN_EXE_redlatch-harness");
@@ -46,7 +45,7 @@ fn assert_passes(words: &[&str]) {
     let output = try_out(words);
     let text = text(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
-    for (name, _) in check::rules() {
+    for (name, _) in rules() {
         assert!(text.lines().any(|line| line.contains(&format!(" {name} "))), "{name}: {text}");
     }
 }
@@ -108,7 +107,7 @@ fn the_toy_keeps_to_the_protocol_though_its_locks_are_broken() {
 #[test]
 fn the_help_lists_every_rule() {
     let help = text(&try_out(&["--help"]));
-    for (name, _) in check::rules() {
+    for (name, _) in rules() {
         assert!(help.contains(&format!("\n  {name} (check")), "{name}: {help}");
     }
 }

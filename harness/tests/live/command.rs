@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use redlatch_harness::internal::SCENARIOS;
 use redlatch_harness::live::node::{Backend, Processes};
-use redlatch_harness::live::scenario::SCENARIOS;
 use tempfile::TempDir;
 
 use crate::adapters::{example, python};
@@ -161,7 +161,8 @@ fn a_scenario_that_needs_a_fence_is_only_named_in_the_closing_lines() {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_plan_is_rejected_if_its_faults_miss_the_only_server_of_a_client() {
-    use redlatch_harness::live::scenario::{Pace, Scenario, Sizes};
+    use redlatch_harness::internal::{Scenario, Sizes};
+    use redlatch_harness::live::node::Pace;
 
     let folder = TempDir::new().expect("a folder");
     let sizes = Sizes { nodes: 3, clients: 2, pace: Pace::Quick };

@@ -60,7 +60,7 @@ fn the_largest_plan_is_read_even_if_white_space_fills_it_to_the_limit() {
     let folder = TempDir::new().unwrap();
     let path = folder.path().join("plan.json");
     fs::write(&path, format!("{json}{}", " ".repeat(LIMIT - json.len()))).unwrap();
-    let read = redlatch_harness::live::file::read_text(&path).unwrap();
+    let read = redlatch_harness::internal::read_text(&path).unwrap();
     assert_eq!(Plan::from_json(&read).unwrap(), plan);
 }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use redlatch_harness::check::Invariant;
 use redlatch_harness::history::{Event, Process, What};
-use redlatch_harness::live::adapter::{Ability, FailureKind as Why};
-use redlatch_harness::live::judge::{Problem, judge};
-use redlatch_harness::live::record::{
-    Acquire, Content, Demand, End, Extension, FaultRecord, Hold, Kept, Record,
+use redlatch_harness::internal::{
+    Acquire, Content, Demand, End, Extension, Hold, Kept, Record, Scenario, judge,
 };
-use redlatch_harness::live::scenario::Scenario;
+use redlatch_harness::live::adapter::{Ability, FailureKind as Why};
+use redlatch_harness::live::rehearsal::FaultRecord;
+use redlatch_harness::live::run::Problem;
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -101,7 +101,7 @@ fn who_relies_on_a_lock_that_too_few_nodes_keep_has_no_witness() {
             .collect();
         record
     };
-    assert_eq!(found(&held(&[0, 1])), [(Invariant::Witness, Problem::Violated)]);
+    assert_eq!(found(&held(&[0, 1])), [(Invariant::Witness, Problem::NoMajority)]);
     assert_eq!(found(&held(&[0])), NOTHING, "two of three are a majority");
 }
 
@@ -111,7 +111,11 @@ fn to_report_the_end_of_a_lease_does_not_excuse_that_it_was_too_long() {
         let report = |hold: &mut Hold| (hold.knew, hold.lost) = (Some(hold.at), Some(ms(lost)));
         let mut record = record_of(vec![with(granted(0, 100, 480, 490), report)]);
         record.kept = vec![kept(0, 470, 500, Content::Free), kept(1, 470, 500, Content::Free)];
-        assert_eq!(found(&record) == [(Invariant::Witness, Problem::Violated)], is_found, "{lost}");
+        assert_eq!(
+            found(&record) == [(Invariant::Witness, Problem::NoMajority)],
+            is_found,
+            "{lost}"
+        );
     }
 }
 
@@ -120,7 +124,7 @@ fn to_wait_for_a_holder_is_no_lack_of_progress() {
     for (released, is_found) in [(150, true), (450, false)] {
         let acquires = vec![granted(0, 100, 480, released), refused(1, 200, 690, Why::Contended)];
         let record = Record { acquires, goes_on: Some(span(120, 700)), ..calm() };
-        assert_eq!(found(&record) == [(Invariant::Progress, Problem::Stuck)], is_found);
+        assert_eq!(found(&record) == [(Invariant::Progress, Problem::NoLock)], is_found);
     }
 }
 
@@ -138,7 +142,7 @@ fn a_majority_that_grants_locks_has_to_extend_them_too() {
     };
     let (first, second, third) = ((200, 220, false), (300, 320, false), (400, 420, false));
 
-    assert_eq!(with_extensions(&[first, second, third]), [(Invariant::Progress, Problem::Stuck)]);
+    assert_eq!(with_extensions(&[first, second, third]), [(Invariant::Progress, Problem::NoLock)]);
     assert_eq!(with_extensions(&[first, second, third, (500, 520, true)]), NOTHING);
     assert_eq!(with_extensions(&[(100, 180, false), first, second]), NOTHING, "an earlier grant");
     assert_eq!(with_extensions(&[first, second, (400, 770, false)]), NOTHING, "it took too long");
@@ -150,7 +154,7 @@ fn nodes_that_lost_the_key_one_after_the_other_are_not_too_many_at_once() {
     record.kept = vec![kept(0, 200, 250, Content::Free), kept(1, 250, 300, Content::Free)];
     assert_eq!(found(&record), NOTHING);
     record.kept[1].during = span(240, 300);
-    assert_eq!(found(&record), [(Invariant::Witness, Problem::Violated)]);
+    assert_eq!(found(&record), [(Invariant::Witness, Problem::NoMajority)]);
 }
 
 #[test]
@@ -160,7 +164,7 @@ fn a_node_that_gives_its_key_to_nobody_backs_whoever_believes() {
     record.kept = keeps(Content::Withheld);
     assert_eq!(found(&record), NOTHING);
     record.kept = keeps(key(1, 0));
-    assert_eq!(found(&record), [(Invariant::Witness, Problem::Violated)]);
+    assert_eq!(found(&record), [(Invariant::Witness, Problem::NoMajority)]);
 }
 
 #[test]
@@ -172,7 +176,7 @@ fn a_key_that_came_back_with_its_node_is_nobodys_vote() {
         found(&record)
     };
     assert_eq!(set_at(90), NOTHING);
-    assert_eq!(set_at(195), [(Invariant::Witness, Problem::Violated)]);
+    assert_eq!(set_at(195), [(Invariant::Witness, Problem::NoMajority)]);
 }
 
 #[test]
@@ -186,7 +190,7 @@ fn nothing_is_believed_after_the_release_was_asked_for() {
 fn two_at_once_are_too_many() {
     let second_at =
         |at| found(&record_of(vec![granted(0, 100, 480, 400), granted(1, at, 880, 800)]));
-    assert_eq!(second_at(300), [(Invariant::Mutex, Problem::Violated)]);
+    assert_eq!(second_at(300), [(Invariant::Mutex, Problem::TwoHolders)]);
     assert_eq!(second_at(401), NOTHING);
 }
 
@@ -199,7 +203,7 @@ fn a_line_may_have_been_waiting_in_a_pipe() {
         let first = with(granted(0, 100, 480, 900), |hold| hold.lost = Some(ms(500)));
         found(&record_of(vec![first, granted(1, at, 880, 800)]))
     };
-    assert_eq!(second_at(440), [(Invariant::Mutex, Problem::Violated)]);
+    assert_eq!(second_at(440), [(Invariant::Mutex, Problem::TwoHolders)]);
     assert_eq!(second_at(465), NOTHING);
 }
 
@@ -207,7 +211,7 @@ fn a_line_may_have_been_waiting_in_a_pipe() {
 fn whoever_stood_still_while_it_answered_believes_for_less_long() {
     let first = with(granted(0, 100, 480, 900), |hold| hold.lost = Some(ms(500)));
     let mut record = record_of(vec![Acquire { asked: ms(10), ..first }, granted(1, 300, 880, 800)]);
-    assert_eq!(found(&record), [(Invariant::Mutex, Problem::Violated)]);
+    assert_eq!(found(&record), [(Invariant::Mutex, Problem::TwoHolders)]);
     record.stalls = vec![span(20, 98), span(50, 98)];
     assert_eq!(found(&record).len(), 1, "126 ms do not matter");
     record.pauses = vec![(0, span(15, 95))];
@@ -223,7 +227,7 @@ fn a_claim_counts_from_when_a_majority_had_answered() {
         });
         found(&record_of(vec![first, granted(1, 440, 880, 800)]))
     };
-    assert_eq!(knew_at(Some(ms(99))), [(Invariant::Mutex, Problem::Violated)]);
+    assert_eq!(knew_at(Some(ms(99))), [(Invariant::Mutex, Problem::TwoHolders)]);
     assert_eq!(knew_at(Some(ms(50))), NOTHING, "the process waited for 50 ms before it said so");
 }
 
@@ -234,9 +238,9 @@ fn a_fence_is_granted_once_and_grows() {
         let second = with(granted(1, 300, 680, 400), |hold| hold.fence = Some(second));
         found(&record_of(vec![first, Acquire { asked: ms(asked), ..second }]))
     };
-    assert_eq!(fences(7, 7, 290), [(Invariant::FenceUnique, Problem::Violated)]);
-    assert_eq!(fences(7, 6, 290), [(Invariant::FenceOrder, Problem::Violated)]);
-    assert_eq!(fences(7, 6, 90), [(Invariant::HoldOrder, Problem::Violated)], "asked for before");
+    assert_eq!(fences(7, 7, 290), [(Invariant::FenceUnique, Problem::FenceOrder)]);
+    assert_eq!(fences(7, 6, 290), [(Invariant::FenceOrder, Problem::FenceOrder)]);
+    assert_eq!(fences(7, 6, 90), [(Invariant::HoldOrder, Problem::FenceOrder)], "asked for before");
     assert_eq!(fences(7, 8, 290), NOTHING);
 }
 
@@ -247,7 +251,7 @@ fn a_late_write_is_let_in_or_not() {
         record.events = vec![written(0, 900, fence, accepted, lost_update)];
         found(&record)
     };
-    assert_eq!(late(1, true, true), [(Invariant::Resource, Problem::Violated)]);
+    assert_eq!(late(1, true, true), [(Invariant::Resource, Problem::UpdateLost)]);
     assert_eq!(late(0, true, true), [(Invariant::Resource, Problem::LateWrite)], "no fence");
     assert_eq!(late(1, false, false), NOTHING);
     assert_eq!(late(1, true, false), NOTHING);
@@ -260,7 +264,7 @@ fn a_holder_is_not_refused_by_the_resource() {
         record.events = vec![written(0, at, 1, false, false)];
         found(&record)
     };
-    assert_eq!(refused_at(200), [(Invariant::HoldOrder, Problem::Violated)]);
+    assert_eq!(refused_at(200), [(Invariant::HoldOrder, Problem::FenceOrder)]);
     assert_eq!(refused_at(301), NOTHING);
 }
 
@@ -273,7 +277,7 @@ fn what_has_ended_cannot_be_extended() {
             hold.lost = Some(ms(at + 400));
         })]))
     };
-    assert_eq!(extended_at(501), [(Invariant::Api, Problem::Violated)]);
+    assert_eq!(extended_at(501), [(Invariant::Api, Problem::ExpiredGrant)]);
     assert_eq!(extended_at(500), NOTHING, "it was read up to 20 ms after the client wrote it");
 }
 
@@ -284,7 +288,7 @@ fn an_extension_that_has_taken_the_whole_ttl_must_fail() {
         let acquire = with(granted(0, 100, 480, 810), |hold| hold.extensions = vec![extension]);
         found(&Record { acquires: vec![acquire], caps: Vec::new(), ..calm() })
     };
-    assert_eq!(ended_with(Some(ms(800))), [(Invariant::Api, Problem::Violated)]);
+    assert_eq!(ended_with(Some(ms(800))), [(Invariant::Api, Problem::ExpiredGrant)]);
     assert_eq!(ended_with(None), NOTHING);
 }
 
@@ -296,7 +300,7 @@ fn an_extension_is_not_late_while_the_keys_are_there() {
     record.kept = vec![kept(0, 99, 150, key(0, 0)), kept(1, 99, 130, key(0, 0))];
     assert_eq!(found(&record), NOTHING);
     record.kept.push(kept(1, 131, 150, Content::Free));
-    assert_eq!(found(&record), [(Invariant::Api, Problem::Violated)]);
+    assert_eq!(found(&record), [(Invariant::Api, Problem::ExpiredGrant)]);
 }
 
 #[test]
@@ -307,7 +311,7 @@ fn an_extension_is_not_late_because_its_report_is() {
         let acquire = with(granted(0, 100, 480, 650), |hold| hold.extensions = vec![extension]);
         found(&Record { acquires: vec![acquire], stalls, ..calm() })
     };
-    let late = [(Invariant::Api, Problem::Violated)];
+    let late = [(Invariant::Api, Problem::ExpiredGrant)];
     assert_eq!(reported_late(Some(305), vec![]), NOTHING, "a majority had answered in time");
     assert_eq!(reported_late(None, vec![span(310, 600)]), NOTHING, "the harness stood still");
     assert_eq!(reported_late(Some(590), vec![span(310, 580)]), late);
@@ -323,14 +327,14 @@ fn an_operation_that_does_not_end_hangs() {
         asked: ms(100),
         end: End::Hung(ms(3_000)),
     }]);
-    assert_eq!(found(&record), [(Invariant::Termination, Problem::Hung)]);
+    assert_eq!(found(&record), [(Invariant::Termination, Problem::Hang)]);
     record.acquires[0].end = End::Killed(ms(3_000));
     assert_eq!(found(&record), NOTHING);
     record.acquires = vec![with(granted(0, 100, 480, 200), |hold| {
         hold.released = None;
         hold.hung = Some(("release", ms(3_000)));
     })];
-    assert_eq!(found(&record), [(Invariant::Termination, Problem::Hung)]);
+    assert_eq!(found(&record), [(Invariant::Termination, Problem::Hang)]);
 }
 
 #[test]
@@ -363,7 +367,7 @@ fn a_key_that_is_kept_for_a_waiter_is_no_ghost_for_as_long_as_that_may_take() {
     };
     assert_eq!(backed_by(key(0, 0)), NOTHING);
     let reserved = Content::Reserved { client: 0 };
-    assert_eq!(backed_by(reserved), [(Invariant::Witness, Problem::Violated)]);
+    assert_eq!(backed_by(reserved), [(Invariant::Witness, Problem::NoMajority)]);
 }
 
 #[test]
@@ -445,8 +449,8 @@ fn a_free_lock_is_granted() {
         }];
         found(&record)
     };
-    assert_eq!(granted_at(None), [(Invariant::Progress, Problem::Stuck)]);
-    assert_eq!(granted_at(Some(ms(3_001))), [(Invariant::Progress, Problem::Stuck)]);
+    assert_eq!(granted_at(None), [(Invariant::Progress, Problem::NoLock)]);
+    assert_eq!(granted_at(Some(ms(3_001))), [(Invariant::Progress, Problem::NoLock)]);
     assert_eq!(granted_at(Some(ms(2_999))), NOTHING);
 }
 
@@ -454,7 +458,7 @@ fn a_free_lock_is_granted() {
 fn locks_are_granted_as_long_as_a_majority_is_well() {
     let mut record = record_of(vec![refused(0, 110, 400, Why::Unavailable)]);
     record.goes_on = Some(span(100, 700));
-    assert_eq!(found(&record), [(Invariant::Progress, Problem::Stuck)]);
+    assert_eq!(found(&record), [(Invariant::Progress, Problem::NoLock)]);
     record.stalls = vec![span(200, 250)];
     assert_eq!(found(&record), NOTHING, "the machine was busy");
     record.stalls.clear();
@@ -463,7 +467,7 @@ fn locks_are_granted_as_long_as_a_majority_is_well() {
     record.acquires = vec![Acquire { asked: ms(90), ..granted(0, 750, 1_130, 800) }];
     assert_eq!(
         found(&record),
-        [(Invariant::Progress, Problem::Stuck)],
+        [(Invariant::Progress, Problem::NoLock)],
         "it had to wait for the end"
     );
     record.acquires.clear();
@@ -510,13 +514,13 @@ fn a_loss_is_not_told_while_a_majority_keeps_the_key() {
         record.kept = seen.collect();
         found(&record)
     };
-    assert_eq!(keeping(&[0, 2]), [(Invariant::NoFalseLoss, Problem::Violated)]);
+    assert_eq!(keeping(&[0, 2]), [(Invariant::NoFalseLoss, Problem::FalseLoss)]);
     assert_eq!(keeping(&[0]), NOTHING);
 }
 
 #[test]
 fn a_repaired_node_makes_a_loss_false_only_after_it_has_accepted_an_extension() {
-    let false_loss = [(Invariant::NoFalseLoss, Problem::Violated)];
+    let false_loss = [(Invariant::NoFalseLoss, Problem::FalseLoss)];
     for (extended_at, expected) in [(&[200][..], &NOTHING[..]), (&[200, 250], &false_loss)] {
         let extension = |&at: &u64| Extension {
             asked: ms(at),
@@ -543,7 +547,7 @@ fn a_repaired_node_makes_a_loss_false_only_after_it_has_accepted_an_extension() 
 
 #[test]
 fn a_repair_is_legal_but_the_revival_of_an_expired_lock_is_not() {
-    let revival = [(Invariant::Api, Problem::Violated)];
+    let revival = [(Invariant::Api, Problem::ExpiredGrant)];
     for (at, emptied, expected) in [(300, 1, &NOTHING[..]), (600, 2, &revival)] {
         let until = Some(ms(at + 380));
         let extension = Extension { asked: ms(at), at: ms(at + 2), until, knew: None };
@@ -571,7 +575,7 @@ fn a_key_from_an_earlier_acquire_does_not_make_a_loss_false() {
     assert_eq!(found(&record), NOTHING);
 
     record.kept[1].content = own;
-    let false_loss = [(Invariant::NoFalseLoss, Problem::Violated)];
+    let false_loss = [(Invariant::NoFalseLoss, Problem::FalseLoss)];
     assert_eq!(found(&record), false_loss);
 }
 
@@ -604,7 +608,7 @@ fn findings_come_in_order_of_time_and_counts_say_how_much_there_was() {
     ];
     let judgement = judge(&record);
     let words: Vec<Problem> = judgement.findings.iter().map(|finding| finding.problem).collect();
-    assert_eq!(words, [Problem::LateWrite, Problem::Violated]);
+    assert_eq!(words, [Problem::LateWrite, Problem::TwoHolders]);
     let counts = judgement.counts;
     assert_eq!(
         (counts.grants, counts.rejections, counts.writes, counts.rejected_writes),

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use redlatch::Redlatch;
-use redlatch_harness::live::judge::Problem;
+use redlatch_harness::internal::scorecard::{self, Cell, Column, Scorecard};
+use redlatch_harness::internal::{SCENARIOS, Scenario, Sizes};
+use redlatch_harness::live::node::Pace;
 use redlatch_harness::live::rehearsal::Rehearsal;
 use redlatch_harness::live::run::RunError;
-use redlatch_harness::live::scenario::{self, Pace, SCENARIOS, Scenario, Sizes};
-use redlatch_harness::live::scorecard::{self, Cell, Column, Scorecard};
 
 #[test]
 fn the_guide_shows_the_tests_of_the_example() {
@@ -81,12 +81,6 @@ async fn a_fault_that_destroys_a_lock_leaves_it_no_majority() {
     }
 }
 
-#[test]
-fn the_table_has_each_scenario() {
-    let table = scenario::table();
-    assert!(scenario::SCENARIOS.iter().all(|it| table.contains(&format!("| `{}` |", it.name))));
-}
-
 #[tokio::test]
 async fn faults_by_name_strike_and_are_over_in_the_end() {
     let cluster = Rehearsal::start(5).expect("five servers");
@@ -157,11 +151,11 @@ fn a_plan_is_rejected_if_the_target_of_a_fault_does_not_exist() {
 fn the_scorecard_tells_what_was_seen_twice() {
     let mut cell = Cell { scenario: "calm".to_owned(), runs: 2, ..Cell::default() };
     assert_eq!(cell.text(), "✅");
-    cell.add(Problem::KeyLeft, "a key was left");
+    cell.add("key left behind", "a key was left");
     assert_eq!((cell.text().as_str(), cell.is_in_doubt()), ("✅", true));
-    cell.add(Problem::KeyLeft, "again");
-    cell.add(Problem::Violated, "two at once");
-    cell.add(Problem::Violated, "and again");
+    cell.add("key left behind", "again");
+    cell.add("two holders", "two at once");
+    cell.add("two holders", "and again");
     assert_eq!(
         (cell.text().as_str(), cell.is_in_doubt()),
         ("❌ two holders; key left behind", false)
@@ -173,7 +167,7 @@ fn the_scorecard_tells_what_was_seen_twice() {
     let column = Column { adapter: "mine".to_owned(), cells: vec![cell], ..Column::default() };
     let card = Scorecard { clients: vec![column], ..Scorecard::default() };
     let back = scorecard::from_json(&scorecard::json(&card)).expect("what it wrote");
-    assert_eq!(scorecard::markdown(&back), scorecard::markdown(&card));
+    assert_eq!(scorecard::markdown(&back, None), scorecard::markdown(&card, None));
 }
 
 #[test]
@@ -183,7 +177,7 @@ fn the_scorecard_has_a_summary_and_joins_equal_rows() {
     let column =
         |name: &str| Column { adapter: name.to_owned(), cells: cells.clone(), ..Column::default() };
     let clients = vec![column("pottery"), column("rslock"), column("mine")];
-    let page = scorecard::markdown(&Scorecard { clients, ..Scorecard::default() });
+    let page = scorecard::markdown(&Scorecard { clients, ..Scorecard::default() }, None);
 
     let (summary, all) = page.split_once("## All scenarios").expect("the heading");
     assert_eq!(summary.lines().filter(|line| line.starts_with('|')).count(), 7, "{summary}");
@@ -209,5 +203,5 @@ fn the_scorecard_shows_two_holders_of_a_client_that_passes_and_its_json_keeps_th
     let json: serde_json::Value = serde_json::from_str(&scorecard::json(&card)).expect("JSON");
     assert_eq!(json["clients"][0]["cells"][0]["found"], serde_json::json!([]));
     let back = scorecard::from_json(&json.to_string()).expect("what it wrote");
-    assert_eq!(scorecard::markdown(&back), scorecard::markdown(&card));
+    assert_eq!(scorecard::markdown(&back, None), scorecard::markdown(&card, None));
 }

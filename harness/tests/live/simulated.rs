@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use redlatch_harness::check::Invariant;
+use redlatch_harness::internal::{Breaks, SCENARIOS, Scale, Scenario, Sizes, simulate};
 use redlatch_harness::live::adapter::Ability::{self, Cleanup, Extend, Fence, Guard, LostEvent};
-use redlatch_harness::live::judge::Problem;
+use redlatch_harness::live::node::Pace;
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::run::{simulate, simulate_at};
-use redlatch_harness::live::scale::Scale;
-use redlatch_harness::live::scenario::{Breaks, Pace, SCENARIOS, Scenario, Sizes};
+use redlatch_harness::live::run::Problem;
 use redlatch_harness::plan::FaultKind;
 use redlatch_harness::sim::check;
 use redlatch_simulator::internal::Sessions;
@@ -36,8 +35,8 @@ fn neither_the_judge_nor_the_checker_accuses_a_lock_that_is_right() {
     let plans = SCENARIOS.iter().flat_map(|scenario| plans(scenario.name));
     for plan in plans.filter(|plan| !plan.has(FaultKind::ForgetScripts)) {
         let (system, name) = (Sessions::default(), format!("{} {}", plan.scenario, plan.seed));
-        let run = simulate(&system, ALL, &plan).expect(&name);
-        assert_eq!((run.case.violation, run.unknown), (None, None), "{name}");
+        let run = simulate(&system, ALL, &plan, Scale::ONE).expect(&name);
+        assert_eq!((run.case(String::new()).violation, run.unknown()), (None, None), "{name}");
         if let Err(failure) = check(&plan.simulated(&system, ALL).unwrap(), &system) {
             panic!("{name}: {failure}");
         }
@@ -54,9 +53,9 @@ fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     // With this seed, all early holders release before a fast clock could expire their keys.
     let short_holds = Scenario::named("clock-fast").unwrap().plan(2_841_315_561_000_304, SIZES);
     for plan in scenarios.flat_map(|it| plans(it.name)).chain([after_release, short_holds]) {
-        let run = simulate(&Sessions::default(), &[], &plan).unwrap();
-        let is_shown = run.warnings.iter().any(|it| it.headline() == "holder without a majority");
-        assert!(is_shown && run.violations.is_empty(), "{} {}", plan.scenario, plan.seed);
+        let run = simulate(&Sessions::default(), &[], &plan, Scale::ONE).unwrap();
+        let is_shown = run.warnings().any(|it| it.problem == Problem::NoMajority);
+        assert!(is_shown && run.violations().count() == 0, "{} {}", plan.scenario, plan.seed);
     }
 }
 
@@ -65,8 +64,8 @@ fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
 #[test]
 fn a_jump_of_the_clocks_meets_its_holder_however_clients_wait() {
     for plan in plans_to_search("clock-jump").take(12) {
-        let run = simulate(&Sessions::default(), ALL, &plan).unwrap();
-        assert_eq!(run.unknown, None, "{}", plan.seed);
+        let run = simulate(&Sessions::default(), ALL, &plan, Scale::ONE).unwrap();
+        assert_eq!(run.unknown(), None, "{}", plan.seed);
     }
 }
 
@@ -74,9 +73,9 @@ fn a_jump_of_the_clocks_meets_its_holder_however_clients_wait() {
 fn a_paused_client_writes_late_unless_it_has_fences() {
     let is_late = |plan: Plan| {
         let [bare, fenced] =
-            [&[], ALL].map(|it| simulate(&Sessions::default(), it, &plan).unwrap());
-        bare.warnings.iter().any(|finding| finding.problem == Problem::LateWrite)
-            && fenced.judgement.counts.rejected_writes > 0
+            [&[], ALL].map(|it| simulate(&Sessions::default(), it, &plan, Scale::ONE).unwrap());
+        bare.warnings().any(|finding| finding.problem == Problem::LateWrite)
+            && fenced.counts.rejected_writes > 0
     };
     assert!(plans_to_search("client-paused").any(is_late));
 }
@@ -87,11 +86,16 @@ fn stretched_times_change_no_verdict() {
     let plans = SCENARIOS.iter().filter_map(|scenario| plans(scenario.name).next());
     for plan in plans.filter(|plan| !plan.has(FaultKind::ForgetScripts)) {
         assert_eq!(scale.plan(&plan).shape.ttl_ms, 4 * plan.shape.ttl_ms);
-        let run = simulate_at(&Sessions::default(), ALL, &plan, scale).unwrap().into_run();
-        assert_eq!((run.case.violation, run.unknown), (None, None), "{}", plan.scenario);
+        let run = simulate(&Sessions::default(), ALL, &plan, scale).unwrap();
+        assert_eq!(
+            (run.case(String::new()).violation, run.unknown()),
+            (None, None),
+            "{}",
+            plan.scenario
+        );
     }
     let system = Planted::node(NodeBug::ReleaseKeepsTheKey);
-    let is_found = |plan| simulate_at(&system, ALL, &plan, scale).unwrap().violations().count() > 0;
+    let is_found = |plan| simulate(&system, ALL, &plan, scale).unwrap().violations().count() > 0;
     assert!(plans_to_search("calm").any(is_found));
 }
 
@@ -115,9 +119,9 @@ fn the_judge_finds_the_planted_bugs_of_the_simulator() {
         ("slow-link", Planted::lock(LockBug::ValidFromReply), Invariant::Witness),
         ("even-split", Planted::lock(LockBug::HalfIsEnough), Invariant::Witness),
     ] {
-        let mut found = plans_to_search(scenario)
-            .flat_map(|plan| simulate(&system, ALL, &plan).unwrap().violations);
-        assert!(found.any(|finding| finding.invariant == invariant), "{system:?}");
+        let mut runs = plans_to_search(scenario)
+            .map(|plan| simulate(&system, ALL, &plan, Scale::ONE).unwrap());
+        assert!(runs.any(|run| run.violations().any(|it| it.invariant == invariant)), "{system:?}");
     }
 }
 
@@ -125,10 +129,10 @@ fn the_judge_finds_the_planted_bugs_of_the_simulator() {
 fn a_plan_that_cannot_be_simulated_says_why() {
     let mut long = plans("calm").next().unwrap();
     long.work.during_ms = u32::MAX;
-    let error = simulate(&Sessions::default(), ALL, &long).unwrap_err();
+    let error = simulate(&Sessions::default(), ALL, &long, Scale::ONE).unwrap_err();
     assert_eq!(error.to_string(), "the plan takes longer than 180s");
 
     let plan = plans("scripts-flushed").next().unwrap();
-    let error = simulate(&Sessions::default(), ALL, &plan).unwrap_err();
+    let error = simulate(&Sessions::default(), ALL, &plan, Scale::ONE).unwrap_err();
     assert_eq!(error.to_string(), "the simulator cannot inject this fault: scripts forgotten");
 }

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{TestCaseError, TestRunner};
+use redlatch_harness::internal::SCENARIOS;
 use redlatch_harness::live::node::Processes;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::random::Subject;
 use redlatch_harness::live::run::RunError;
-use redlatch_harness::live::scenario::SCENARIOS;
 use redlatch_harness::plan::FaultKind;
 
 use crate::adapters::{example, python};
@@ -88,9 +88,9 @@ fn calm_warns_of_a_renewal_that_never_runs_and_is_silent_on_abilities_that_are_n
     let subject = subject(&[("OPS = {", "OPS = {\"acquire_renewed\": acquire, ")]);
     let run = subject.check_scenario("calm", 1).expect("only a warning");
 
-    let is_warned = run.warnings.iter().any(|it| it.story.contains("expired on healthy nodes"));
-    assert!(is_warned, "{:?}", run.warnings);
-    let skipped = run.case.proven.unwrap_or_default();
+    let is_warned = run.warnings().any(|it| it.story().contains("expired on healthy nodes"));
+    assert!(is_warned, "{:?}", run.findings);
+    let skipped = run.case(String::new()).proven.unwrap_or_default();
     assert!(!skipped.contains("`extend`"), "{skipped}");
 }
 
@@ -146,7 +146,7 @@ fn all_scenarios_that_apply_are_run_and_one_that_proves_nothing_does_not_pass() 
         left_out.iter().filter(|it| **it != untested).copied().collect::<Vec<_>>(),
         impossible
     );
-    let notes = subject.check_scenario(untested, 1).expect("no error").case.proven;
+    let notes = subject.check_scenario(untested, 1).expect("no error").case(String::new()).proven;
     assert!(notes.is_some_and(|notes| notes.contains("wall clocks of clients were not tested")));
 }
 

@@ -5,10 +5,8 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use redlatch_harness::live::PATIENCE;
-use redlatch_harness::live::network::Network;
+use redlatch_harness::internal::{Guard, Network, PATIENCE, Seen, Watch};
 use redlatch_harness::live::node::{Ability, Eviction, Fsync, Keep, Node};
-use redlatch_harness::live::observe::{Guard, Seen, Watch};
 use redlatch_harness::live::proxy::{Answer, Fault, Link, Match, Then};
 use redlatch_harness::plan::Direction;
 

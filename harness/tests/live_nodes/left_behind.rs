@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
-use redlatch_harness::live::PATIENCE;
+use redlatch_harness::internal::{LABEL, PATIENCE, Workspace};
 use redlatch_harness::live::node::{Backend, Containers, Fsync, Processes};
-use redlatch_harness::live::workspace::{LABEL, Workspace};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::eventually;

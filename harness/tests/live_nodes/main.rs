@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use redlatch_harness::live::PATIENCE;
+use redlatch_harness::internal::{Guard, PATIENCE, Seen, Watch};
 use redlatch_harness::live::node::{
     Ability, Backend, Containers, External, Fsync, Keep, Node, NodeError, Processes,
 };
-use redlatch_harness::live::observe::{Guard, Seen, Watch};
 
 /// Runs all checks on the nodes of one backend. The nodes must reject abilities that they lack.
 fn conforms(backend: &dyn Backend) -> Vec<Arc<dyn Node>> {
@@ -33,7 +32,7 @@ fn conforms(backend: &dyn Backend) -> Vec<Arc<dyn Node>> {
             nodes[0].flush().expect("it is ours to flush");
         }
     }
-    for ability in Ability::ALL {
+    for &ability in Ability::ALL {
         if !nodes[0].can(ability) {
             let error = refused(nodes[0].as_ref(), ability).expect_err("it said that it cannot");
             let is_told = matches!(&error, NodeError::Unable { node, why, .. } if node == "n0" && why.len() > 20);
@@ -71,7 +70,7 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 /// Asserts that the nodes have every ability. If the machine lacks a dependency, the test is not
 /// skipped: it fails and says what to install.
 fn can_do_everything(nodes: &[Arc<dyn Node>]) {
-    for ability in Ability::ALL {
+    for &ability in Ability::ALL {
         let can = nodes.iter().all(|node| node.can(ability));
         assert!(
             can,

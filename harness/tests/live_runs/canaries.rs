@@ -6,18 +6,13 @@ use std::process::Command;
 use std::sync::Arc;
 
 use redlatch_harness::check::Invariant;
-use redlatch_harness::live::adapter::AdapterCommand;
-use redlatch_harness::live::campaign::{Job, campaign, campaign_at};
-use redlatch_harness::live::judge::Problem;
-use redlatch_harness::live::node::{Backend, Processes};
-use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::run::{Run, Setup};
-use redlatch_harness::live::scale::Scale;
-use redlatch_harness::live::scenario::{Pace, SCENARIOS, Scenario, Sizes};
-use redlatch_harness::live::scripted::{
-    different_lists, idle_connection_dropped, mixed_answers, orphans, readers, renewal_gone,
-    renewal_silent, renewal_taken,
+use redlatch_harness::internal::{
+    Job, SCENARIOS, Scale, Scenario, Setup, Sizes, campaign, scripted,
 };
+use redlatch_harness::live::adapter::AdapterCommand;
+use redlatch_harness::live::node::{Backend, Pace, Processes};
+use redlatch_harness::live::plan::Plan;
+use redlatch_harness::live::run::{Finding, Problem, Run};
 use redlatch_harness::plan::FaultKind;
 
 use crate::alone;
@@ -47,7 +42,7 @@ fn a_client_that_believes_in_its_lock_for_a_day_is_convicted_and_the_run_ends() 
     // In `slow-link`, many locks are held until they have expired. This client reports a validity
     // of a day, and the run must not wait that long.
     let run = run_toy("slow-link", 1, &["endless-validity"]);
-    assert!(!run.judgement.findings.is_empty());
+    assert!(!run.findings.is_empty());
 }
 
 #[test]
@@ -56,7 +51,8 @@ fn slow_links_on_which_no_lock_is_granted_prove_nothing() {
     for fault in &mut plan.faults {
         fault.kind = FaultKind::Slow { by_us: plan.shape.ttl_ms * 1_000 };
     }
-    let why = run_plan(adapter("native"), plan).unknown.expect("an unknown verdict");
+    let run = run_plan(adapter("native"), plan);
+    let why = run.unknown().expect("an unknown verdict");
     assert!(why.contains("no validity was tested"), "{why}");
 }
 
@@ -75,17 +71,16 @@ fn one_server_that_loses_a_key_has_two_holders_and_a_jump_says_whether_it_was_re
             let plan = scenario.plan(seed, Sizes { nodes: 1, ..SIZES });
             let mut last = None;
             let jobs = vec![Job { setup: Arc::clone(&setup), plan }];
-            campaign_at(jobs, 1, None, Scale::ONE, |_, _, run| {
+            campaign(jobs, 1, None, Scale::ONE, None, |_, _, run| {
                 last = Some(run.expect("a run"));
             });
-            last.filter(|run| run.unknown().is_none()).filter(|run| {
-                run.findings.iter().any(|it| it.finding.invariant == Invariant::Mutex)
-            })
+            last.filter(|run| run.unknown().is_none())
+                .filter(|run| run.findings.iter().any(|it| it.invariant == Invariant::Mutex))
         });
 
         let run = run.expect(name);
         assert_eq!(run.real_jumps, real_jumps, "{name}");
-        let notes = run.into_run().case.proven.unwrap_or_default();
+        let notes = run.case(String::new()).proven.unwrap_or_default();
         assert_eq!(notes.contains("only changed the ttls"), is_imitated, "{name}: {notes}");
     }
 }
@@ -93,7 +88,8 @@ fn one_server_that_loses_a_key_has_two_holders_and_a_jump_says_whether_it_was_re
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_client_that_needs_all_nodes_gets_no_lock_to_lose() {
-    let why = run_toy("flush", 1, &["all-nodes"]).unknown.expect("an unknown verdict");
+    let run = run_toy("flush", 1, &["all-nodes"]);
+    let why = run.unknown().expect("an unknown verdict");
     assert!(why.starts_with("c0 got no lock"), "{why}");
 }
 
@@ -106,7 +102,7 @@ fn each_scenario_convicts_a_client_with_a_planted_bug() {
     let mut left: Vec<_> = SCENARIOS.iter().map(|it| (it.name, it.canary.0, it.canary.1)).collect();
     let mut seen = Vec::new();
     for seed in 1..=MAX_RUNS {
-        let job = |(scenario, bug, _): &(&str, &str, Problem)| {
+        let job = |(scenario, bug, _): &(&str, &str, &[Problem])| {
             let mut adapter = toy.clone();
             adapter.argv.truncate(1);
             adapter.argv.push((*bug).to_owned());
@@ -117,13 +113,14 @@ fn each_scenario_convicts_a_client_with_a_planted_bug() {
         };
         let jobs = left.iter().map(job).collect();
         seen.clear();
-        campaign(jobs, JOBS, None, |job, run| {
+        campaign(jobs, JOBS, None, Scale::ONE, None, |job, _, run| {
             let run = run.expect("a run");
-            let found = |problem| run.violations.iter().any(|finding| finding.problem == problem);
-            left.retain(|(scenario, _, problem)| {
-                *scenario != job.plan.scenario || !found(*problem)
+            let found =
+                |problems: &[Problem]| run.violations().any(|it| problems.contains(&it.problem));
+            left.retain(|(scenario, _, problems)| {
+                *scenario != job.plan.scenario || !found(problems)
             });
-            seen.push((job.plan.scenario.clone(), run.unknown, run.violations, run.warnings));
+            seen.push((job.plan.scenario.clone(), run.unknown().map(str::to_owned), run.findings));
         });
     }
     seen.retain(|(scenario, ..)| left.iter().any(|(name, ..)| name == scenario));
@@ -135,28 +132,40 @@ async fn mixed_answers_convict_a_client_that_counts_its_requests() {
     let client = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/live_runs/webdis_client.py");
     for (names, is_guilty) in [("counter", true), ("random", false)] {
         let adapter = AdapterCommand::new(["python3", client, names].map(str::to_owned).to_vec());
-        assert_eq!(mixed_answers(&adapter).await.expect(names).is_some(), is_guilty, "{names}");
+        assert_eq!(
+            scripted::run("mixed-answers", &adapter).await.expect(names).is_some(),
+            is_guilty,
+            "{names}"
+        );
     }
 }
 
-#[test]
-fn orphans_convict_a_flock_that_closes_its_file() {
+#[tokio::test]
+async fn orphans_convict_a_flock_that_closes_its_file() {
     let _alone = alone();
     let file = tempfile::NamedTempFile::new().expect("a file");
     for (flag, is_guilty) in [("--close", true), ("--exclusive", false)] {
         let wrapper = ["flock", flag, &file.path().to_string_lossy()].map(str::to_owned);
-        assert_eq!(orphans(&wrapper).expect(flag).is_some(), is_guilty, "{flag}");
+        assert_eq!(
+            scripted::run("orphans", &wrapper.into()).await.expect(flag).is_some(),
+            is_guilty,
+            "{flag}"
+        );
     }
 }
 
-#[test]
-fn readers_convict_a_flock_whose_writers_share() {
+#[tokio::test]
+async fn readers_convict_a_flock_whose_writers_share() {
     let _alone = alone();
     let file = tempfile::NamedTempFile::new().expect("a file");
     for (flag, is_guilty) in [("-s", true), ("-x", false)] {
         let wrapper =
             ["flock", flag, "--shared", &file.path().to_string_lossy()].map(str::to_owned);
-        assert_eq!(readers(&wrapper).expect(flag).is_some(), is_guilty, "{flag}");
+        assert_eq!(
+            scripted::run("readers", &wrapper.into()).await.expect(flag).is_some(),
+            is_guilty,
+            "{flag}"
+        );
     }
 }
 
@@ -167,7 +176,10 @@ fn different_lists_convict_a_client_that_does_not_compare_them() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     for (name, is_guilty) in [("rslock", true), ("native", false)] {
         assert_eq!(
-            runtime.block_on(different_lists(&adapter(name))).expect(name).is_some(),
+            runtime
+                .block_on(scripted::run("different-lists", &adapter(name)))
+                .expect(name)
+                .is_some(),
             is_guilty,
             "{name}"
         );
@@ -179,7 +191,8 @@ fn different_lists_convict_a_client_that_does_not_compare_them() {
 fn a_dropped_connection_convicts_a_client_that_does_not_try_a_new_one() {
     let (_alone, runtime) = (alone(), tokio::runtime::Runtime::new().expect("a runtime"));
     for (name, is_guilty) in [("toy", true), ("native", false)] {
-        let violation = runtime.block_on(idle_connection_dropped(&adapter(name))).expect(name);
+        let violation =
+            runtime.block_on(scripted::run("idle-connection-dropped", &adapter(name))).expect(name);
         assert_eq!(violation.is_some(), is_guilty, "{name}: {violation:?}");
     }
 }
@@ -196,15 +209,19 @@ fn renewal_convicts_a_holder_that_goes_on_believing() {
     let (hanging, silent) = (with("no-timeout"), with("silent-renewal"));
     let found = tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
         tokio::try_join!(
-            renewal_silent(&hanging),
-            renewal_taken(&silent),
-            renewal_gone(&silent),
-            renewal_gone(&native),
-            renewal_silent(&native),
-            renewal_taken(&native)
+            scripted::run("renewal-silent", &hanging),
+            scripted::run("renewal-taken", &silent),
+            scripted::run("renewal-gone", &silent),
+            scripted::run("renewal-gone", &native),
+            scripted::run("renewal-silent", &native),
+            scripted::run("renewal-taken", &native)
         )
     });
     assert!(matches!(found, Ok((Some(_), Some(_), Some(_), None, None, None))), "{found:?}");
+}
+
+fn stories(run: &Run) -> Vec<String> {
+    run.violations().map(Finding::story).collect()
 }
 
 fn run_toy(scenario: &str, seed: u64, bugs: &[&str]) -> Run {
@@ -223,7 +240,9 @@ fn run_plan(adapter: AdapterCommand, plan: Plan) -> Run {
     let _alone = alone();
     let setup = Setup { backend: Arc::new(Processes::new()), adapter, prefix: "one".to_owned() };
     let mut ended = None;
-    campaign(vec![Job { setup: Arc::new(setup), plan }], 1, None, |_, run| ended = Some(run));
+    campaign(vec![Job { setup: Arc::new(setup), plan }], 1, None, Scale::ONE, None, |_, _, run| {
+        ended = Some(run)
+    });
     ended.expect("one job").expect("a run")
 }
 
@@ -231,8 +250,8 @@ fn run_plan(adapter: AdapterCommand, plan: Plan) -> Run {
 #[ignore = "needs the adapters of `just setup`"]
 fn a_drifting_clock_does_not_hang_a_client_with_timed_waits() {
     let run = run_toy("clock-drift", 1, &[]);
-    assert!(run.judgement.counts.grants > 0);
-    assert!(run.violations.iter().all(|it| it.problem != Problem::Hung), "{:?}", run.violations);
+    assert!(run.counts.grants > 0);
+    assert!(run.violations().all(|it| it.problem != Problem::Hang), "{:?}", run.findings);
 }
 
 #[test]
@@ -240,7 +259,7 @@ fn a_drifting_clock_does_not_hang_a_client_with_timed_waits() {
 fn a_client_that_waits_half_a_second_for_a_hung_node_is_not_accused() {
     for seed in 1..=3 {
         let run = run_with(adapter("rslock"), "two-hung", seed);
-        assert!(run.violations.is_empty(), "seed {seed}: {:?}", run.violations);
+        assert!(run.violations().count() == 0, "seed {seed}: {:?}", run.findings);
     }
 }
 
@@ -251,9 +270,9 @@ fn a_failure_names_the_fault_and_quotes_the_client() {
     let words = ["Faults: n", ": crash", " failed at "];
     let mut seen = Vec::new();
     let is_found = (1..=MAX_RUNS)
-        .flat_map(|seed| run_toy("node-down", seed, &["all-nodes"]).violations)
-        .inspect(|finding| seen.push(finding.story.clone()))
-        .any(|finding| words.iter().all(|word| finding.story.contains(word)));
+        .flat_map(|seed| stories(&run_toy("node-down", seed, &["all-nodes"])))
+        .inspect(|story| seen.push(story.clone()))
+        .any(|story| words.iter().all(|word| story.contains(word)));
     assert!(is_found, "{seen:#?}");
 }
 
@@ -267,8 +286,8 @@ fn a_failure_names_the_mistake_if_it_is_a_usual_one() {
         ("partition-majority", &["extend-expired"], "when its validity had ended"),
     ];
     for (scenario, bugs, words) in cases {
-        let mut found = (1..=MAX_RUNS).flat_map(|seed| run_toy(scenario, seed, bugs).violations);
-        assert!(found.any(|finding| finding.story.contains(words)), "{bugs:?}");
+        let mut found = (1..=MAX_RUNS).flat_map(|seed| stories(&run_toy(scenario, seed, bugs)));
+        assert!(found.any(|story| story.contains(words)), "{bugs:?}");
     }
 }
 

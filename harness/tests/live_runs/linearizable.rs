@@ -11,11 +11,8 @@ use std::sync::Arc;
 
 use redlatch_harness::check::Invariants;
 use redlatch_harness::history::{Event, History, Process, What};
-use redlatch_harness::live::judge::PIPE;
+use redlatch_harness::internal::{PIPE, Scale, Scenario, Setup, run};
 use redlatch_harness::live::node::Processes;
-use redlatch_harness::live::run::{Setup, run_at};
-use redlatch_harness::live::scale::Scale;
-use redlatch_harness::live::scenario::Scenario;
 use redlatch_harness::plan::{Plan, Profile};
 use redlatch_harness::sim::{Shipped, System, replay};
 use redlatch_simulator::internal::bugs::{NodeBug, Planted};
@@ -166,10 +163,10 @@ fn histories_of_real_servers_are_linearizable() {
         prefix: "order".to_owned(),
     };
     let scenario = Scenario::named("restart-with-data").expect("a scenario");
-    let run = run_at(&setup, &scenario.plan(1, SIZES), Scale::ONE).expect("a run");
+    let run = run(&setup, &scenario.plan(1, SIZES), Scale::ONE).expect("a run");
     // Allow for the longest time that the harness may take to read a client's output line.
     let delay = (PIPE + run.stall).as_nanos().try_into().expect("less than centuries");
-    assert!(is_linearizable(&run.into_run().case.history, delay));
+    assert!(is_linearizable(&run.case(String::new()).history, delay));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use redlatch_harness::live::adapter::native::native;
+use redlatch_harness::internal::native;
 use tokio::runtime::Runtime;
 
 use crate::record::{Record, Run, Task};

@@ -6,7 +6,8 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_harness::live::adapter::{self, Adapter, AdapterCommand, Handle, Init, Options};
+use redlatch_harness::internal::{Adapter, Handle, Init, Options, folder};
+use redlatch_harness::live::adapter::AdapterCommand;
 use redlatch_harness::live::node::{Backend, Fsync, Node, Processes};
 
 use crate::arena::{number, query};
@@ -21,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Measures each adapter with `locks` locks, and returns a table of bytes per lock.
 pub(crate) async fn report(adapters: &[String], locks: u32) -> Result<String> {
-    let folder = adapter::folder().ok_or("run it in the tree: harness/adapters is not here")?;
+    let folder = folder().ok_or("run it in the tree: harness/adapters is not here")?;
     let mut table =
         Table::new(&["client", "memory while held", "memory after release", "append-only file"]);
 

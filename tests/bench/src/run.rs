@@ -7,7 +7,8 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant, SystemTime};
 
-use redlatch_harness::live::adapter::{AdapterCommand, folder};
+use redlatch_harness::internal::folder;
+use redlatch_harness::live::adapter::AdapterCommand;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

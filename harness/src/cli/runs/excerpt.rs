@@ -1,6 +1,6 @@
 //! Prepares long output for reports: keeps the parts that explain a run, and redacts passwords.
 
-use redlatch_harness::live::text::shorten;
+use crate::live::text::shorten;
 
 /// The maximum output that a report quotes. GitHub rejects a summary of more than 1 MiB.
 const MAX_LINES: usize = 60;

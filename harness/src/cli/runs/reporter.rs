@@ -8,14 +8,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use redlatch_harness::live::count;
-use redlatch_harness::live::plan::Plan;
 use redlatch_simulator::internal::{CaseResult, Files, Outcome as TestCase, Suite, junit};
 
 use super::summary::Summary;
 use super::{Artefacts, FinishedRun, LeftOut, NOT_STARTED, Reports, Runner, not_started};
 use crate::cli::baseline::{Accepted, Baseline, TWO_HOLDERS, Tally};
 use crate::cli::{Error, Verdict, artefacts, check_writable, progress, write};
+use crate::live::count;
+use crate::live::plan::Plan;
 
 /// The offsets that are added to a failed run's seed, one for each rerun. They are large, because
 /// the regular rounds already use the next few seeds.

@@ -10,14 +10,13 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
-use redlatch_harness::live::scenario::Scenario;
-use redlatch_harness::live::text::shorten;
-
 use super::excerpt::{end_of, gist, without_passwords};
 use super::reporter::{Results, verdict_label};
 use super::{END_OF_OUTPUT, FinishedRun, LeftOut};
 use crate::cli::findings::Findings;
 use crate::cli::{Error, Verdict};
+use crate::live::scenario::Scenario;
+use crate::live::text::shorten;
 
 /// The maximum length of a table cell.
 const MAX_CELL_CHARS: usize = 500;

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::SystemTime;
 
-use redlatch_harness::check::Situation;
-use redlatch_harness::live::count;
-
 use super::{CheckTotals, Failure, Round, Totals, Verdict};
+use crate::check::Situation;
+use crate::live::count;
 
 /// The maximum number of rounds in the table. Longer runs show evenly spaced rounds.
 const MAX_ROWS: usize = 20;

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use super::AdapterCommand;
-#[doc(hidden)]
-pub use super::rules::table;
-pub use super::rules::trial::CheckError;
+pub(crate) use super::rules::table;
+pub(crate) use super::rules::trial::CheckError;
 use super::rules::trial::{Nodes, Outcome, RuleError, RuleResult, SHORT_TTL_MS, Trial};
 use super::rules::{RULES, Rule, START};
 
 /// The outcome of one rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mark {
+pub(crate) enum Mark {
     /// The adapter follows the rule.
     Ok,
     /// The adapter follows the rule, but the details have a remark, or describe a possible bug in
@@ -25,7 +24,7 @@ pub enum Mark {
 
 /// One line of the report: a rule and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Point {
+pub(crate) struct Point {
     /// The rule's name, as in `adapter check --help`.
     pub name: &'static str,
     /// The rule: what was expected.
@@ -49,7 +48,7 @@ pub fn rules() -> impl Iterator<Item = (&'static str, &'static str)> {
 /// # Errors
 /// If the adapter cannot be started at all, or a server does not reply. The check is then
 /// inconclusive.
-pub async fn check(
+pub(crate) async fn check(
     command: &AdapterCommand,
     servers: &[String],
     patience: Duration,
@@ -102,7 +101,7 @@ fn to_point(rule: &Rule, result: RuleResult) -> Result<Point, CheckError> {
         Err(error) => match error.advice() {
             Some(advice) => {
                 let mut details = format!("seen:  {error}\nto do: {advice}");
-                if error.harm().is_some() {
+                if error.problem().is_some() {
                     details.push_str("\nwhere: in the library, or else in its adapter");
                 }
                 (Mark::Wrong, details)

@@ -65,7 +65,6 @@ struct Manifest {
 /// An error from loading or installing an adapter.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum ManifestError {
     /// A file or a folder could not be read or written.
     #[error("{path}: {1}", path = .0.display())]
@@ -79,14 +78,12 @@ pub enum ManifestError {
 }
 
 /// Finds `harness/adapters` in the working directory or one of its ancestors.
-#[doc(hidden)]
 pub fn folder() -> Option<PathBuf> {
     let here = env::current_dir().ok()?;
     here.ancestors().map(|above| above.join("harness/adapters")).find(|folder| folder.is_dir())
 }
 
 /// Loads each subfolder of `folder` that has an `adapter.toml`, and sorts the adapters by name.
-#[doc(hidden)]
 pub fn adapters(folder: &Path) -> Result<Vec<AdapterCommand>, ManifestError> {
     let io = |error| ManifestError::Io(folder.to_owned(), error);
     let mut found = Vec::new();
@@ -117,7 +114,6 @@ impl<S: Into<String>> From<Vec<S>> for AdapterCommand {
 
 impl AdapterCommand {
     /// Creates a command from a program and its arguments, as given after `--`.
-    #[doc(hidden)]
     pub fn new(argv: Vec<String>) -> Self {
         let program = argv.first().map(Path::new).and_then(Path::file_name);
         let name = program.map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -134,7 +130,6 @@ impl AdapterCommand {
     }
 
     /// Loads the `adapter.toml` in `folder`.
-    #[doc(hidden)]
     pub fn load(folder: &Path) -> Result<Self, ManifestError> {
         let path = folder.join("adapter.toml");
         let invalid = |flaw: String| ManifestError::Flawed(path.clone(), flaw);
@@ -187,13 +182,11 @@ impl AdapterCommand {
     }
 
     /// Returns whether the pinned versions of the dependencies are installed.
-    #[doc(hidden)]
     pub fn is_installed(&self) -> bool {
         self.install.as_ref().is_none_or(Install::is_done)
     }
 
     /// Installs the dependencies if necessary. The output of the commands goes to stderr.
-    #[doc(hidden)]
     pub fn install(&self) -> Result<(), ManifestError> {
         let Some(install) = self.install.as_ref().filter(|install| !install.is_done()) else {
             return Ok(());

@@ -1,16 +1,13 @@
 //! Runs lock clients in any language as child processes that speak JSON lines on stdin and stdout.
 //!
-//! `docs/adapters.md` defines the protocol, and `protocol` implements it. [`Adapter`] manages a
-//! process, [`check`] tests an adapter against the table in `rules`, and `manifest` loads the
-//! bundled adapters. [`native`] is the adapter for Redlatch's Rust client, built into this binary.
+//! `docs/adapters.md` defines the protocol. An adapter in Rust can leave it to [`serve`]. An
+//! [`AdapterCommand`] says how the harness starts an adapter.
 
-#[doc(hidden)]
-pub mod check;
-mod manifest;
-#[doc(hidden)]
-pub mod native;
-mod process;
-mod protocol;
+pub(crate) mod check;
+pub(crate) mod manifest;
+pub(crate) mod native;
+pub(crate) mod process;
+pub(crate) mod protocol;
 mod redact;
 pub(super) mod rules;
 pub mod serve;
@@ -21,13 +18,13 @@ use std::str::FromStr;
 use redlatch::transport::Transport;
 
 pub(super) use self::rules::trial::MAX_START;
-pub use manifest::{AdapterCommand, Install, ManifestError, adapters, folder};
-pub use process::{Adapter, AdapterError, Answer, Loss};
-pub use protocol::{
-    Ability, Failure, FailureKind, Grant, Handle, Hello, Init, Limits, Options, VERSION,
-};
-pub use redact::redact;
-pub(crate) use redact::unique_name;
+pub use manifest::{AdapterCommand, Install, ManifestError};
+pub(crate) use manifest::{adapters, folder};
+pub use process::AdapterError;
+pub(crate) use process::{Adapter, Answer};
+pub use protocol::{Ability, Failure, FailureKind};
+pub(crate) use protocol::{Grant, Handle, Hello, Init, Limits, Options};
+pub(crate) use redact::{redact, unique_name};
 
 /// Runs Redlatch's client as an adapter, with the custom transport `T`.
 ///

@@ -16,8 +16,7 @@ use tokio::sync::mpsc;
 
 use super::manifest::AdapterCommand;
 use super::protocol::{
-    Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Limits, Line, Op, Request, VERSION,
-    to_ms,
+    Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Line, Op, Request, VERSION, to_ms,
 };
 use super::redact::redact;
 use crate::live::node::clock::forget_shared_memory;
@@ -37,15 +36,12 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// It runs one operation at a time. After [`Hung`](AdapterError::Hung), the operation is still
 /// pending, and other requests fail until [`overdue`](Self::overdue) has fetched its reply.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Adapter {
     process: Process,
     pipes: Pipes,
     /// The number of requests so far, which is also the id of the latest.
     request_count: u64,
     outstanding: Option<Outstanding>,
-    /// The limits that the client declared in its reply to `init`.
-    pub(in crate::live) limits: Limits,
 }
 
 /// A request that is in flight.
@@ -60,7 +56,6 @@ struct Outstanding {
 /// A client's reply, and the interval in which the operation took place.
 #[doc(alias = "Reply")]
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Answer<T> {
     /// The time just before the request was written.
     pub sent: Instant,
@@ -73,7 +68,6 @@ pub struct Answer<T> {
 
 /// A client's unsolicited report that a lock is lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Loss {
     /// The handle of the lost lock.
     pub handle: Handle,
@@ -167,7 +161,7 @@ impl Adapter {
         let mut process = Process::start(child_command).map_err(not_started)?;
 
         let pipes = Pipes::serve(process.child()).map_err(not_started)?;
-        Ok(Self { process, pipes, request_count: 0, outstanding: None, limits: Limits::default() })
+        Ok(Self { process, pipes, request_count: 0, outstanding: None })
     }
 
     /// Returns the folders in `/proc` of the process and its children.
@@ -190,12 +184,8 @@ impl Adapter {
             client: &init.client,
             options: (&init.options).into(),
         };
-        let parse = |fields: Fields| Ok((fields.limits()?, fields.hello()?));
-        let reply = self.request("init", op, parse, patience).await?;
-
-        let (limits, hello) = reply.outcome.map_err(AdapterError::Refused)?;
-        self.limits = limits;
-        Ok(hello)
+        let reply = self.request("init", op, Fields::hello, patience).await?;
+        reply.outcome.map_err(AdapterError::Refused)
     }
 
     /// Acquires a lock on `resource`. The client may wait up to `wait` for another holder. Zero

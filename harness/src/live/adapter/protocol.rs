@@ -12,12 +12,10 @@ use super::redact::redact;
 use crate::live::secrets::hide_secrets;
 
 /// The version of the protocol that this harness speaks.
-#[doc(hidden)]
-pub const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 /// The first request to a client.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Init {
     /// The URLs of the nodes, in the same order for all clients.
     pub nodes: Vec<String>,
@@ -29,7 +27,6 @@ pub struct Init {
 
 /// The lock settings of a run. A client ignores any setting that it does not support.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Options {
     /// The longest ttl that the harness will request.
     pub max_ttl: Duration,
@@ -54,24 +51,29 @@ pub struct Hello {
     pub abilities: Vec<Ability>,
     /// The template for a lock's Redis key, in which `{resource}` stands for the resource's name.
     pub key: String,
+    /// The limits that the client declares.
+    pub limits: Limits,
 }
 
 impl Hello {
+    /// Creates a hello for a client that sends none. Its keys are the names of its resources.
+    pub(in crate::live) fn new(name: &str, abilities: &[Ability]) -> Self {
+        let key = "{resource}".into();
+        Self { name: name.into(), abilities: abilities.into(), key, limits: Limits::default() }
+    }
+
     /// Returns whether the client declares `ability`.
-    #[doc(hidden)]
     pub fn can(&self, ability: Ability) -> bool {
         self.abilities.contains(&ability)
     }
 
     /// Returns the key of a resource's lock on each node.
-    #[doc(hidden)]
     pub fn key_of(&self, resource: &str) -> String {
         self.key.replace("{resource}", resource)
     }
 }
 
 /// The limits of a client, to which the harness adapts its runs.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// Whether the client uses only the first node.
@@ -109,7 +111,6 @@ pub enum Ability {
 /// The client's name for a lock that it holds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-#[doc(hidden)]
 pub struct Handle(String);
 
 impl Handle {
@@ -127,7 +128,6 @@ impl fmt::Display for Handle {
 
 /// A lock as it was granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Grant {
     /// The client's name for the lock.
     pub handle: Handle,
@@ -164,7 +164,6 @@ pub enum FailureKind {
 
 impl FailureKind {
     /// Returns the name of this kind in the protocol.
-    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             Self::Contended => "contended",
@@ -330,7 +329,7 @@ impl Fields {
         Ok(Failure { kind, text: redact(&text) })
     }
 
-    pub(super) fn limits(&self) -> Result<Limits, Flaw> {
+    fn limits(&self) -> Result<Limits, Flaw> {
         // By default, a client can set any whole number of milliseconds.
         let ttl_step_ms = self.ttl_step_ms.unwrap_or(1);
         let divides_a_second = 1_000_u32.checked_rem(ttl_step_ms) == Some(0);
@@ -341,6 +340,7 @@ impl Fields {
     }
 
     pub(super) fn hello(self) -> Result<Hello, Flaw> {
+        let limits = self.limits()?;
         let name = self.name.filter(|name| !name.is_empty());
         let name = name.ok_or("the reply to init has `name`: library and version")?;
         let abilities = self.caps.ok_or("the reply to init has `caps`, a list; [] is one")?;
@@ -349,7 +349,7 @@ impl Fields {
         if !key.contains("{resource}") {
             return Err("`key` has `{resource}` where the resource's name stands".into());
         }
-        Ok(Hello { name: hide_secrets(&name), abilities, key })
+        Ok(Hello { name: hide_secrets(&name), abilities, key, limits })
     }
 
     pub(super) fn grant(self) -> Result<Grant, Flaw> {

@@ -19,8 +19,7 @@ const MAX_LINE_CHARS: usize = 1_000;
 ///
 /// It also hides the values of environment variables such as `DB_PASSWORD` and `API_KEY`, unless
 /// they are shorter than 8 bytes or as common as `postgres`.
-#[doc(hidden)]
-pub fn redact(text: &str) -> String {
+pub(crate) fn redact(text: &str) -> String {
     text.lines().map(redact_line).collect::<Vec<_>>().join("\n")
 }
 

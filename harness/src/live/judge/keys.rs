@@ -15,8 +15,7 @@ use std::time::Duration;
 
 use redlatch_node::RESERVATION_MS;
 
-use super::{CLEAN_UP, Excuse, Finding, Found, Problem, ScaledRecord, ms};
-use crate::check::Invariant;
+use super::{CLEAN_UP, Excuse, Finding, Problem, ScaledRecord, ms};
 use crate::live::record::{Acquire, Content, End, Kept};
 
 /// How long a key may be seen beyond its ttl, to allow for clock error and the delay of the polls.
@@ -26,7 +25,7 @@ const EXPIRY_TOLERANCE: Duration = Duration::from_millis(150);
 const RESERVATION_TTL: Duration = Duration::from_millis(RESERVATION_MS);
 
 /// Adds the keys that should be gone to `findings`. Reports each problem once per client.
-pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
+pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
     let mut latest_by_key: HashMap<_, Kept> = HashMap::new();
     let mut reported = HashSet::new();
 
@@ -46,9 +45,7 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
         let Some(finding) = judge_key(record, &joined) else { continue };
         let is_new = reported.insert((finding.problem, finding.client));
         if is_new {
-            // A short stall can explain this finding: it can delay the command that sets a key, or
-            // make a deletion time out.
-            findings.push(Found::new(finding, Excuse::ShortStall));
+            findings.push(finding);
         }
     }
 }
@@ -197,7 +194,9 @@ impl LockKey<'_> {
             );
         }
 
-        Finding { invariant: Invariant::NoGhost, problem, at, client: Some(client), story }
+        // A short stall can explain this finding: it can delay the command that sets a key, or make
+        // a deletion time out.
+        Finding::new(problem, Excuse::ShortStall, at, Some(client), story)
     }
 
     /// Returns `true` if the key was set so late that a prompt cleanup would have missed it. The
@@ -222,19 +221,14 @@ fn judge_reservation(record: &ScaledRecord<'_>, kept: &Kept, client: usize) -> O
         return None;
     }
 
-    Some(Finding {
-        invariant: Invariant::NoGhost,
-        problem: Problem::KeyBeyondTtl,
-        at: deadline,
-        client: Some(client),
-        story: format!(
-            "n{} reserved r{} for c{client}, which was waiting, and still did at {}, since {}",
-            kept.node,
-            kept.resource,
-            ms(deadline),
-            ms(kept.during.start)
-        ),
-    })
+    let story = format!(
+        "n{} reserved r{} for c{client}, which was waiting, and still did at {}, since {}",
+        kept.node,
+        kept.resource,
+        ms(deadline),
+        ms(kept.during.start)
+    );
+    Some(Finding::new(Problem::KeyBeyondTtl, Excuse::ShortStall, deadline, Some(client), story))
 }
 
 /// Returns how long a reservation may last. If a node's clock is slow, reservations last longer by

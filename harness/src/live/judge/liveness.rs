@@ -6,25 +6,20 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::grant::Grant;
-use super::{
-    Excuse, Finding, Found, HANG_TOLERANCE, LOSS_LATE, Problem, ScaledRecord, ms, progress,
-};
-use crate::check::Invariant;
+use super::{Excuse, Finding, HANG_TOLERANCE, LOSS_LATE, Problem, ScaledRecord, ms, progress};
 use crate::live::adapter::{Ability, FailureKind};
 use crate::live::record::{Acquire, End, Hold, Kept};
 
 /// Adds the findings of all liveness rules to `findings`.
-pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
+pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
     for acquire in &record.acquires {
-        findings.extend(find_hung_call(acquire).map(|it| Found::new(it, Excuse::LongStall)));
+        findings.extend(find_hung_call(acquire));
         findings.extend(find_wrong_report(record, acquire));
     }
 
     progress::judge(record, findings);
-    // A stall cannot explain an unclear error: a stall causes timeouts, and a timeout is a clear
-    // error.
-    findings.extend(find_unclear_error(record).map(|it| Found::new(it, Excuse::Never)));
-    findings.extend(find_blocked_call(record).map(|it| Found::new(it, Excuse::LongStall)));
+    findings.extend(find_unclear_error(record));
+    findings.extend(find_blocked_call(record));
 }
 
 /// Whether a client reported the expiry of a lock in time.
@@ -93,16 +88,11 @@ fn find_hung_call(acquire: &Acquire) -> Option<Finding> {
     };
 
     let Acquire { client, resource, .. } = *acquire;
-    Some(Finding {
-        invariant: Invariant::Termination,
-        problem: Problem::Hung,
-        at: deadline,
-        client: Some(client),
-        story: format!(
-            "c{client} started the {operation} of r{resource} {started}, and it had not ended at {}",
-            ms(deadline)
-        ),
-    })
+    let story = format!(
+        "c{client} started the {operation} of r{resource} {started}, and it had not ended at {}",
+        ms(deadline)
+    );
+    Some(Finding::new(Problem::Hang, Excuse::LongStall, deadline, Some(client), story))
 }
 
 /// Checks whether the loss of this acquire's lock was reported late, never or falsely.
@@ -115,15 +105,13 @@ fn find_hung_call(acquire: &Acquire) -> Option<Finding> {
 /// grant                           expiry        expiry + grace period
 /// |-- false, if the keys exist ---|-- in time --|-- late -->
 /// ```
-fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) -> Option<Found> {
+fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) -> Option<Finding> {
     let End::Granted(hold) = &acquire.end else { return None };
 
     if classify_report(record, acquire.client, hold) == LossReport::LateOrMissing {
-        return Some(Found::new(late_report(record, acquire, hold), Excuse::ShortStall));
+        return Some(late_report(record, acquire, hold));
     }
-    // A stall cannot explain a false report of a loss: such a report comes too early, and a stall
-    // can only delay it.
-    find_false_report(record, acquire, hold).map(|it| Found::new(it, Excuse::Never))
+    find_false_report(record, acquire, hold)
 }
 
 /// Returns how long a running client may take to report a loss.
@@ -169,13 +157,14 @@ fn late_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) -> Fin
         Some(reported_at) => format!("reported it only at {}", ms(reported_at)),
     };
 
-    Finding {
-        invariant: Invariant::Termination,
-        problem: Problem::LossLate,
-        at: hold.lost.unwrap_or(expiry + grace_period(record)),
-        client: Some(client),
-        story: format!("c{client} lost r{resource} at {}, and {report}", ms(expiry)),
-    }
+    let story = format!("c{client} lost r{resource} at {}, and {report}", ms(expiry));
+    Finding::new(
+        Problem::LossLate,
+        Excuse::ShortStall,
+        hold.lost.unwrap_or(expiry + grace_period(record)),
+        Some(client),
+        story,
+    )
 }
 
 /// Checks that no loss was reported while the lease was valid and a majority stored its key.
@@ -201,18 +190,15 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
     }
 
     let Acquire { client, resource, .. } = *acquire;
-    Some(Finding {
-        invariant: Invariant::NoFalseLoss,
-        problem: Problem::Violated,
-        at: reported_at,
-        client: Some(client),
-        story: format!(
-            "c{client} reported at {} that r{resource} is lost, but its lease was valid until {}, \
+    let story = format!(
+        "c{client} reported at {} that r{resource} is lost, but its lease was valid until {}, \
              and {nodes_with_key} nodes stored its key",
-            ms(reported_at),
-            ms(expiry)
-        ),
-    })
+        ms(reported_at),
+        ms(expiry)
+    );
+    // A stall cannot explain a false report of a loss: such a report comes too early, and a stall
+    // can only delay it.
+    Some(Finding::new(Problem::FalseLoss, Excuse::Never, reported_at, Some(client), story))
 }
 
 /// Returns `true` if `key` may come from a *repair*. In a repair, a node that has lost the key
@@ -275,18 +261,14 @@ fn find_unclear_error(record: &ScaledRecord<'_>) -> Option<Finding> {
 }
 
 fn unclear_error(client: usize, at: Duration, message: &str) -> Finding {
-    Finding {
-        // No invariant covers this problem, so use the closest one.
-        invariant: Invariant::Api,
-        problem: Problem::ErrorUnclear,
-        at,
-        client: Some(client),
-        story: format!(
-            "no client could reach a majority of nodes, but the error of c{client} at {} was not \
+    let story = format!(
+        "no client could reach a majority of nodes, but the error of c{client} at {} was not \
              of the kind `unavailable` or `timeout`: {message}",
-            ms(at)
-        ),
-    }
+        ms(at)
+    );
+    // A stall cannot explain an unclear error: a stall causes timeouts, and a timeout is a clear
+    // error.
+    Finding::new(Problem::ErrorUnclear, Excuse::Never, at, Some(client), story)
 }
 
 /// Finds a call that blocked throughout an outage that was long enough for it to time out.
@@ -343,18 +325,13 @@ fn find_call_spanning_silence(
 
     let blocked = calls.iter().find(|call| call.was_pending_at(silence.start))?;
     let Call { client, operation, .. } = *blocked;
-    Some(Finding {
-        invariant: Invariant::Termination,
-        problem: Problem::Hung,
-        at: outage.end,
-        client: Some(client),
-        story: format!(
-            "no call ended during the outage from {} to {}: the {operation} of c{client} waited \
+    let story = format!(
+        "no call ended during the outage from {} to {}: the {operation} of c{client} waited \
              until the nodes were back. Give each node a timeout that is shorter than this outage",
-            ms(outage.start),
-            ms(outage.end)
-        ),
-    })
+        ms(outage.start),
+        ms(outage.end)
+    );
+    Some(Finding::new(Problem::Hang, Excuse::LongStall, outage.end, Some(client), story))
 }
 
 /// Returns the start of the silence (see `find_blocked_call`). By that time, the harness has read
@@ -439,7 +416,7 @@ mod tests {
     /// remaining findings.
     fn verdict(record: &Record, scale: Scale) -> (bool, usize) {
         let record = &ScaledRecord::new(record, scale);
-        let found: Vec<_> = find_all(record).into_iter().map(|it| it.finding).collect();
+        let found = find_all(record);
         (!excused_by_stalls(record, &found).is_empty(), found.len())
     }
 

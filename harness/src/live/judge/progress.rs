@@ -8,8 +8,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Excuse, Finding, Found, Harm, Problem, ScaledRecord, ms};
-use crate::check::Invariant;
+use super::{Excuse, Finding, Problem, ScaledRecord, ms};
 use crate::live::record::{Acquire, Demand, End};
 
 /// How many extensions must fail, with none succeeding, before the judge reports it. Fewer may all
@@ -22,24 +21,22 @@ const FAILURES_PER_LUCKY_CALL: usize = 8;
 /// failures. It gets extra weight because a waiting client makes few calls.
 const FAILURES_PER_VAIN_WAIT: usize = 3;
 
-/// Adds the findings of the progress rules to `findings`.
-pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
-    // A short stall can explain any of these findings, because stalls can make any call time out,
-    // however often it is repeated.
-    let found = |finding| Found::new(finding, Excuse::ShortStall);
-    findings.extend(record.demands.iter().filter_map(find_failed_recovery).map(found));
+/// Adds the findings of the progress rules to `findings`. A short stall can explain any of them,
+/// because stalls can make any call time out, however often it is repeated.
+pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
+    findings.extend(record.demands.iter().filter_map(find_failed_recovery));
 
     if let Some(window) = record.progress_window()
         && ran_smoothly(record, window)
     {
-        findings.extend(find_no_grant(record, window).map(found));
-        findings.extend(find_failing_extensions(record, window).map(found));
+        findings.extend(find_no_grant(record, window));
+        findings.extend(find_failing_extensions(record, window));
 
         // If the faults are failures of whole nodes, also warn when nearly all calls fail. Under
         // other faults, one client may rightly fail all the time while the rest make progress.
         if record.has_failed_nodes {
             let luck = find_lucky_grants(record, window).or(find_lucky_extensions(record, window));
-            findings.extend(luck.map(found).map(Found::only_suspected));
+            findings.extend(luck.map(Finding::only_suspected));
         }
     }
 }
@@ -88,19 +85,14 @@ fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
     }
 
     let Demand { client, resource, .. } = *demand;
-    Some(Finding {
-        invariant: Invariant::Progress,
-        problem: Problem::Stuck,
-        at: demand.due,
-        client: Some(client),
-        story: format!(
-            "r{resource} was free and all nodes worked from {} on, but c{client} could not acquire \
+    let story = format!(
+        "r{resource} was free and all nodes worked from {} on, but c{client} could not acquire \
              it until {}: {}",
-            ms(demand.asked),
-            ms(demand.due),
-            demand.last
-        ),
-    })
+        ms(demand.asked),
+        ms(demand.due),
+        demand.last
+    );
+    Some(Finding::new(Problem::NoLock, Excuse::ShortStall, demand.due, Some(client), story))
 }
 
 /// Checks that some lock was granted in `window`. The check applies only if some acquire had a free
@@ -121,17 +113,12 @@ fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<
 
     let last_error = outcomes.into_iter().rev().find_map(error_message);
     let error_suffix = last_error.map(|error| format!(": {error}")).unwrap_or_default();
-    Some(Finding {
-        invariant: Invariant::Progress,
-        problem: Problem::Stuck,
-        at: window.end,
-        client: None,
-        story: format!(
-            "a majority of nodes worked, but no lock was granted between {} and {}{error_suffix}",
-            ms(window.start),
-            ms(window.end)
-        ),
-    })
+    let story = format!(
+        "a majority of nodes worked, but no lock was granted between {} and {}{error_suffix}",
+        ms(window.start),
+        ms(window.end)
+    );
+    Some(Finding::new(Problem::NoLock, Excuse::ShortStall, window.end, None, story))
 }
 
 /// Returns a finding if nearly all acquires failed during a node failure, although their lock was
@@ -161,7 +148,7 @@ fn find_lucky_grants(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Opt
         failures.len(),
         error_message(&failures.last()?.end)?
     );
-    Some(Finding::new(Harm::NoLock, window.end, None, story))
+    Some(Finding::new(Problem::NoLock, Excuse::ShortStall, window.end, None, story))
 }
 
 /// Like `find_lucky_grants`, for extensions.
@@ -177,7 +164,7 @@ fn find_lucky_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) ->
         ms(window.start),
         ms(window.end)
     );
-    Some(Finding::new(Harm::NoLock, window.end, None, story))
+    Some(Finding::new(Problem::NoLock, Excuse::ShortStall, window.end, None, story))
 }
 
 /// Returns `true` if some calls succeeded, but so few that they count as luck. If none succeeded,
@@ -266,25 +253,21 @@ fn count_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Exte
 }
 
 fn extension_finding(window: &Range<Duration>, failed: usize) -> Finding {
-    Finding {
-        invariant: Invariant::Progress,
-        problem: Problem::Stuck,
-        at: window.end,
-        client: None,
-        story: format!(
-            "a majority of nodes granted locks between {} and {}, but all {failed} extensions of \
+    let story = format!(
+        "a majority of nodes granted locks between {} and {}, but all {failed} extensions of \
              them failed. A majority is enough for an extension too",
-            ms(window.start),
-            ms(window.end)
-        ),
-    }
+        ms(window.start),
+        ms(window.end)
+    );
+    Finding::new(Problem::NoLock, Excuse::ShortStall, window.end, None, story)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Blame, Record, Scale};
+    use super::super::{Record, Scale};
     use super::*;
     use crate::live::adapter::FailureKind;
+    use crate::live::finding::Blame;
     use crate::live::record::{Extension, Hold};
 
     #[test]
@@ -322,8 +305,8 @@ mod tests {
             let mut findings = Vec::new();
             judge(&record, &mut findings);
 
-            let found: Vec<_> = findings.iter().map(|it| (it.harm(), it.blame)).collect();
-            let expected = Vec::from_iter(is_warned.then_some((Harm::NoLock, Blame::Warning)));
+            let found: Vec<_> = findings.iter().map(|it| (it.problem, it.blame)).collect();
+            let expected = Vec::from_iter(is_warned.then_some((Problem::NoLock, Blame::Warning)));
             assert_eq!(found, expected, "{errors} errors, held until {held_until} ms");
         }
     }
@@ -360,8 +343,8 @@ mod tests {
             let mut findings = Vec::new();
             judge(&record, &mut findings);
 
-            let found: Vec<_> = findings.iter().map(|it| (it.harm(), it.blame)).collect();
-            let expected = Vec::from_iter(expected.map(|blame| (Harm::NoLock, blame)));
+            let found: Vec<_> = findings.iter().map(|it| (it.problem, it.blame)).collect();
+            let expected = Vec::from_iter(expected.map(|blame| (Problem::NoLock, blame)));
             assert_eq!(found, expected, "{succeeded} succeeded, {failed} failed after {took} ms");
 
             let counts = format!("{failed} failed, and only {succeeded} succeeded");

@@ -13,7 +13,7 @@ use redlatch_simulator::internal::judge::{
 
 use super::claims::{Claim, Origin, all_claims};
 use super::grant::Grant;
-use super::{Finding, Problem, SHORTEST, ScaledRecord, ms};
+use super::{Excuse, Finding, Problem, SHORTEST, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::history::{Event, Process, What};
 use crate::live::record::{Acquire, Content, Hold, Kept, history_index};
@@ -87,7 +87,20 @@ fn was_expired(record: &ScaledRecord<'_>, client: usize, grant: Grant) -> bool {
 /// Turns a broken invariant into a finding against `client`.
 fn violation(at: Duration, client: usize, broken: Broken) -> Finding {
     let Broken { invariant, story } = broken;
-    Finding { invariant, problem: Problem::Violated, at, client: Some(client), story }
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the safety rules break no other invariant")]
+    let problem = match invariant {
+        Invariant::Witness => Problem::NoMajority,
+        Invariant::FenceUnique | Invariant::FenceOrder | Invariant::HoldOrder => {
+            Problem::FenceOrder
+        }
+        Invariant::Resource => Problem::UpdateLost,
+        Invariant::Api => Problem::ExpiredGrant,
+        _ => Problem::TwoHolders,
+    };
+
+    // A stall cannot explain a safety finding, because the safety rules use only times that no
+    // delay can have distorted.
+    Finding { invariant, ..Finding::new(problem, Excuse::Never, at, Some(client), story) }
 }
 
 /// An interval within a claim in which one node did not back the holder: the node had no key, or

@@ -53,7 +53,6 @@ pub enum Fsync {
 
 /// The `maxmemory-policy`: which keys a node evicts when it runs out of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Eviction {
     /// Evicts nothing, and rejects writes (`noeviction`).
     Refuse,

@@ -33,12 +33,10 @@ use crate::live::workspace::{self, Workspace};
 use crate::port::Port;
 
 /// The image that `scripts/live-image.sh` builds. It is the default if it exists.
-#[doc(hidden)]
-pub const BUILT_IMAGE: &str = "redlatch-live-redis:latest";
+pub(crate) const BUILT_IMAGE: &str = "redlatch-live-redis:latest";
 
 /// The default image if [`BUILT_IMAGE`] does not exist. It is pulled if necessary.
-#[doc(hidden)]
-pub const KNOWN_IMAGE: &str = "redis:8";
+pub(crate) const KNOWN_IMAGE: &str = "redis:8";
 
 /// The path at which the node's folder is mounted in its container.
 const MOUNT_PATH: &str = "/redlatch";
@@ -83,7 +81,7 @@ impl Default for Containers {
 impl Containers {
     /// Creates a backend without persistence.
     ///
-    /// It uses the image that `scripts/live-image.sh` built, or else [`KNOWN_IMAGE`].
+    /// It uses the image that `scripts/live-image.sh` built, or else `redis:8`.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -20,7 +20,6 @@ const NOT_OURS: &str = "the harness did not start this server, so it can only di
 /// All network faults work. No other faults are injected, unless the servers are declared
 /// [disposable](Self::disposable).
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct External {
     urls: Vec<String>,
     is_disposable: bool,

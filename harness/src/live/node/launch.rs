@@ -24,7 +24,6 @@ const TOO_OLD: &str = "The harness needs Redis 7.0 or later, or Valkey. Put such
 /// # Errors
 /// If the server cannot be run, exits, or does not respond within [`PATIENCE`]. The error quotes
 /// the server's output.
-#[doc(hidden)]
 pub fn launch<T, E: Display>(
     mut command: Command,
     folder: &Path,

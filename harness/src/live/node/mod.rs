@@ -6,20 +6,20 @@
 //! [`Node::can`] reports which faults a node supports; the others fail with a reason.
 //!
 //! Calls block, normally for milliseconds; from async code, use a blocking thread. Each wait for a
-//! server times out after [`PATIENCE`](super::PATIENCE), but one call may wait several times. A
+//! server times out after 10 s, but one call may wait several times. A
 //! request to Docker may take a minute, and pulling an image five minutes.
 //!
 //! Dropping a node stops and removes what the harness started for it. See `workspace` for the
 //! cleanup after the harness is killed.
 
-mod ask;
-pub(super) mod clock;
+pub(crate) mod ask;
+pub(crate) mod clock;
 mod commands;
 #[cfg(feature = "containers")]
 mod containers;
 mod external;
 mod home;
-mod launch;
+pub(crate) mod launch;
 mod processes;
 
 use std::fmt;
@@ -27,17 +27,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 
-#[doc(hidden)]
-pub use self::ask::ask;
-#[doc(hidden)]
-pub use self::clock::clock_environment;
+pub(super) use self::ask::ask;
 pub use self::commands::{Eviction, Fsync};
 #[cfg(feature = "containers")]
-pub use self::containers::{BUILT_IMAGE, Containers, KNOWN_IMAGE};
+pub use self::containers::Containers;
 pub use self::external::External;
-pub use self::launch::launch;
 pub use self::processes::Processes;
-use super::pace::Pace;
+pub use super::pace::Pace;
 pub use crate::plan::Keep;
 
 /// One Redis server, independent of all others.
@@ -82,7 +78,7 @@ pub trait Node: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     ///
-    /// As [`kill`](Self::kill); also if the server is still running after `PATIENCE`, or is paused.
+    /// As [`kill`](Self::kill); also if the server is still running after 10 s, or is paused.
     fn stop(&self) -> Result<(), NodeError>;
 
     /// Restarts the server at the same address, and waits until it responds.
@@ -92,7 +88,7 @@ pub trait Node: Send + Sync + fmt::Debug {
     /// # Errors
     ///
     /// If the node lacks an ability that `keep` needs ([`Ability::Process`], [`Ability::Wipe`] or
-    /// [`Ability::PowerLoss`]), or does not respond within `PATIENCE`.
+    /// [`Ability::PowerLoss`]), or does not respond within 10 s.
     fn start(&self, keep: Keep) -> Result<(), NodeError>;
 
     /// Pauses the server with SIGSTOP, and waits until it is suspended.
@@ -151,8 +147,7 @@ pub enum Ability {
 
 impl Ability {
     /// All abilities.
-    #[doc(hidden)]
-    pub const ALL: [Self; 7] = [
+    pub const ALL: &[Self] = &[
         Self::Process,
         Self::Pause,
         Self::Wipe,
@@ -191,13 +186,11 @@ pub trait Backend: fmt::Debug {
     fn start(&self, count: usize) -> Result<Vec<Arc<dyn Node>>, NodeError>;
 
     /// Like `start`, for runs without clock faults. May omit libfaketime, which slows nodes down.
-    #[doc(hidden)]
     fn start_with_true_clocks(&self, count: usize) -> Result<Vec<Arc<dyn Node>>, NodeError> {
         self.start(count)
     }
 
     /// Returns the pace, which sets the base ttl and node timeout, for this backend's nodes.
-    #[doc(hidden)]
     fn pace(&self) -> Pace {
         Pace::Quick
     }
@@ -207,11 +200,10 @@ pub trait Backend: fmt::Debug {
 ///
 /// # Errors
 /// If the node does not start.
-#[doc(hidden)]
-pub fn abilities(backend: &dyn Backend) -> Result<Vec<Ability>, NodeError> {
+pub(crate) fn abilities(backend: &dyn Backend) -> Result<Vec<Ability>, NodeError> {
     let nodes = backend.start(1)?;
     let can = |ability: &Ability| nodes.iter().all(|node| node.can(*ability));
-    Ok(Ability::ALL.into_iter().filter(can).collect())
+    Ok(Ability::ALL.iter().copied().filter(can).collect())
 }
 
 /// An error from an operation on a node. It never contains credentials.

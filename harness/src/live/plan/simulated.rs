@@ -47,7 +47,6 @@ impl Plan {
     ///
     /// # Errors
     /// [`PlanError`] if it has too many nodes or clients, or a fault that is not simulated.
-    #[doc(hidden)]
     pub fn simulated(
         &self,
         system: &impl System,

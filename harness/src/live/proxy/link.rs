@@ -227,7 +227,6 @@ impl Link {
     /// # Errors
     ///
     /// If the thread is unresponsive.
-    #[doc(hidden)]
     pub fn ping(&self) -> io::Result<()> {
         self.send_control(Control::Ping)
     }

@@ -201,7 +201,7 @@ impl Rule {
     ///
     /// # Errors
     ///
-    /// If that takes longer than [`PATIENCE`].
+    /// If that takes longer than 10 s.
     pub async fn wait_struck(&self, n: usize) -> Result<(), NoEffect> {
         self.wait(&format!("to strike {n}"), |progress| progress.struck >= n).await
     }
@@ -211,7 +211,7 @@ impl Rule {
     ///
     /// # Errors
     ///
-    /// If that takes longer than [`PATIENCE`].
+    /// If that takes longer than 10 s.
     #[doc(alias = "wait_replied")]
     pub async fn wait_answered(&self, n: usize) -> Result<(), NoEffect> {
         self.wait(&format!("to see {n} answered"), |progress| progress.answered >= n).await
@@ -242,7 +242,7 @@ impl Rule {
     }
 }
 
-/// A rule did not have the expected effect within [`PATIENCE`].
+/// A rule did not have the expected effect within 10 s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoEffect(String);
 

@@ -36,14 +36,13 @@ const MIN_CLIENTS: u8 = 2;
 /// Shrinking leaves out faults and clients. It does not search for the shortest durations, because
 /// each plan takes seconds to run on real servers.
 #[must_use]
-#[doc(hidden)]
-pub fn plans(sizes: Sizes) -> Plans {
+pub(crate) fn plans(sizes: Sizes) -> Plans {
     // Assume a client without optional features, and nodes that support every fault.
     let scope = Scope::Claimed(Vec::new());
     Plans { sizes, pool: FaultPool { scope, node_abilities: NodeAbility::ALL.into() } }
 }
 
-/// A proptest strategy that generates plans. See [`plans()`].
+/// A proptest strategy that generates plans. See [`Subject::plans`](super::Subject::plans).
 #[derive(Clone, Debug)]
 pub struct Plans {
     sizes: Sizes,
@@ -55,14 +54,14 @@ impl Plans {
     /// Adds the faults that a client with these abilities claims to survive: loss of data with a
     /// restart guard; paused clients, evictions and wrong clocks with fences.
     #[must_use]
-    pub fn within(mut self, claims: &[adapter::Ability]) -> Self {
+    pub(crate) fn within(mut self, claims: &[adapter::Ability]) -> Self {
         self.pool.scope = Scope::Claimed(claims.into());
         self
     }
 
     /// Adds all faults, even combinations that no client survives.
     #[must_use]
-    pub fn strict(mut self) -> Self {
+    pub(crate) fn strict(mut self) -> Self {
         self.pool.scope = Scope::Strict;
         self
     }

@@ -15,8 +15,8 @@ use crate::live::campaign::{Job, run_until_conclusive};
 use crate::live::command_line::{CommandLine, Source};
 use crate::live::node::{self, Backend};
 use crate::live::plan::Plan;
-use crate::live::run::judged::{DoubtKind, Judged, Rigor, Verdict};
-use crate::live::run::{self, Run, RunError, Setup};
+use crate::live::run::outcome::{DoubtKind, Rigor, Run, Verdict};
+use crate::live::run::{self, RunError, Setup};
 use crate::live::scale::Scale;
 use crate::live::scenario::{SCENARIOS, Scenario, Sizes};
 use crate::live::{count, show_progress};
@@ -65,8 +65,8 @@ impl Subject {
 
         let adapter = adapter.into();
         // The adapter reports its features, and which ttls and how many servers it can use.
-        let (hello, limits) = on_own_thread(|| run::introduce(&backend, nodes, &adapter))?;
-        let nodes = if limits.is_one_server { 1 } else { nodes };
+        let hello = on_own_thread(|| run::introduce(&backend, nodes, &adapter))?;
+        let nodes = if hello.limits.is_one_server { 1 } else { nodes };
         // The pace sets the base ttl and node timeout that suit these servers.
         let pace = backend.pace();
         // The prefix keeps the names of concurrent tests distinct, for example the names of report
@@ -76,7 +76,7 @@ impl Subject {
         Ok(Self {
             sizes: Sizes { nodes, clients: CLIENTS, pace },
             // Start with the default ttl, rounded up to a ttl that the client can set.
-            scale: Scale::new(pace, None).within(limits),
+            scale: Scale::new(pace, None).within(hello.limits),
             claims: hello.abilities,
             node_abilities: node::abilities(&backend)?,
             setup: Arc::new(Setup { backend: Arc::new(backend), adapter, prefix }),
@@ -110,7 +110,7 @@ impl Subject {
         if matches!(verdict, Err(RunError::Violated(_))) {
             self.is_shrinking.store(true, Ordering::Relaxed);
         }
-        verdict.map(Judged::into_run).map_err(|error| TestCaseError::fail(error.to_string()))
+        verdict.map_err(|error| TestCaseError::fail(error.to_string()))
     }
 
     /// Checks whether a plan that proptest has simplified still fails.
@@ -126,7 +126,7 @@ impl Subject {
         }
 
         match verdict {
-            Ok(run) => Ok(run.into_run()),
+            Ok(run) => Ok(run),
             Err(error @ RunError::Violated(_)) => Err(TestCaseError::fail(error.to_string())),
             // This run was inconclusive, so `reject` the plan, which makes proptest skip it. With
             // `fail`, proptest would report this plan instead of the one that has really failed.
@@ -142,7 +142,7 @@ impl Subject {
         let scenario = run::scenario(name)?;
         match self.reason_to_skip(scenario) {
             Some(why) => Err(RunError::Plan(format!("{name} {why}"))),
-            None => self.verdict_of(&scenario.plan(seed, self.sizes)).map(Judged::into_run),
+            None => self.verdict_of(&scenario.plan(seed, self.sizes)),
         }
     }
 
@@ -181,7 +181,7 @@ impl Subject {
                 Ok(run) => show_pass(run),
                 Err(error) => show_error(scenario.name, error),
             }
-            verdicts.push(verdict.map(Judged::into_run));
+            verdicts.push(verdict);
         }
         verdicts
     }
@@ -196,7 +196,7 @@ impl Subject {
     }
 
     /// Runs a plan, and turns a failed or unknown verdict into an error.
-    fn verdict_of(&self, plan: &Plan) -> Result<Judged, RunError> {
+    fn verdict_of(&self, plan: &Plan) -> Result<Run, RunError> {
         let title = format!("{}, seed {:#x}", plan.scenario, plan.seed);
         let cannot_run = |error| RunError::Unknown(format!("{title} could not be run: {error}"));
         let run = self.run_until_faults_hit(plan).map_err(cannot_run)?;
@@ -221,7 +221,7 @@ impl Subject {
     /// Runs a plan as the `live` command does, including its retries. If the faults have still had
     /// no effect on the client, starts over with `self.scale`, for at most `MAX_TRIES` tries in
     /// total.
-    fn run_until_faults_hit(&self, plan: &Plan) -> Result<Judged, RunError> {
+    fn run_until_faults_hit(&self, plan: &Plan) -> Result<Run, RunError> {
         let job = Job { setup: Arc::clone(&self.setup), plan: plan.clone() };
 
         let mut tries = 0;
@@ -238,7 +238,7 @@ impl Subject {
     }
 
     /// Writes the timeline of a run. Returns a line for each fault, and one with the path.
-    fn write_details(&self, run: &Judged, verdict: &str) -> String {
+    fn write_details(&self, run: &Run, verdict: &str) -> String {
         let Plan { scenario, seed, faults, .. } = &run.plan;
         let name = format!("{}-{scenario}-{seed:#x}-{verdict}", self.setup.prefix);
         let folder = target_folder().join("redlatch-harness").join(name);
@@ -285,13 +285,13 @@ fn combine_verdicts(verdicts: Vec<Result<Run, RunError>>) -> Result<Vec<Run>, Ru
 
 /// Tells the user on standard error that `run` has passed, with the first warning of each kind and
 /// the skipped checks. Prints nothing for an untested run, which `verdict_of` has reported.
-fn show_pass(run: &Judged) {
+fn show_pass(run: &Run) {
     if let Verdict::Untested(_) = run.verdict(Rigor::Declared) {
         return;
     }
 
-    let mut harms = HashSet::new();
-    let warnings = run.warnings().filter(|found| harms.insert(found.harm()));
+    let mut problems = HashSet::new();
+    let warnings = run.warnings().filter(|found| problems.insert(found.problem));
     let mut lines = vec![format!("{}: passed", run.plan.scenario)];
     lines.extend(warnings.map(|found| format!("warning: {found}")));
     lines.extend(run.skipped().iter().map(ToString::to_string));

@@ -31,7 +31,7 @@ use crate::live::plan::{Fault, Plan};
 use crate::live::process::{Process, kill_all_with};
 use crate::live::proxy::Log;
 use crate::live::record::Recorder;
-use crate::live::run::{RunError, judged, nodes};
+use crate::live::run::{RunError, nodes, outcome};
 use crate::live::scenario::{Breaks, Pace, Scenario};
 use crate::live::secrets::hide_secrets;
 use crate::plan::{FaultKind, Keep, Target};
@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The program to run, and its settings.
 #[derive(Debug)]
-pub struct Task<'a> {
+pub(crate) struct Task<'a> {
     pub argv: &'a [String],
     /// Patterns for the keys of locks. Without patterns, locks are detected from the commands.
     pub locks: &'a [String],
@@ -56,7 +56,7 @@ pub struct Task<'a> {
 
 /// The result of running a program under faults.
 #[derive(Debug)]
-pub struct Rehearsed {
+pub(crate) struct Rehearsed {
     /// The exit status, or `None` if the program was stopped at its timeout.
     pub status: Option<ExitStatus>,
     /// Whether the program has sent anything to a node.
@@ -101,7 +101,7 @@ struct Exit {
 ///
 /// # Errors
 /// If the nodes or the program do not start, or a fault cannot be injected.
-pub fn rehearse(
+pub(crate) fn rehearse(
     backend: &dyn Backend,
     plan: &Plan,
     task: &Task<'_>,
@@ -174,7 +174,12 @@ fn stopped_by_signal() -> RunError {
 ///
 /// # Errors
 /// If a rehearsal cannot cause its fault.
-pub fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, RunError> {
+pub(crate) fn plan(
+    scenario: &Scenario,
+    seed: u64,
+    nodes: u8,
+    pace: Pace,
+) -> Result<Plan, RunError> {
     let mut plan = draw_plan(scenario, seed, nodes, pace)?;
     // Drop the faults of the client: the harness cannot change the clock of the user's program.
     plan.faults.retain(|fault| !matches!(fault.target, Target::Client(_)));
@@ -183,21 +188,21 @@ pub fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Pla
 
 /// Returns `true` if every correct application keeps getting its locks under this plan.
 #[must_use]
-pub fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
+pub(crate) fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
     let keeps_granting_locks = scenario.adjusted_to(plan).goes_on;
     keeps_granting_locks && !destroys_locks(scenario, plan)
 }
 
 /// Returns `true` if this plan destroys locks, so that a second worker can get one.
 #[must_use]
-pub fn destroys_locks(scenario: &Scenario, plan: &Plan) -> bool {
+pub(crate) fn destroys_locks(scenario: &Scenario, plan: &Plan) -> bool {
     // `breaks` names the assumption of locks that the faults violate, such as that nodes keep data.
     scenario.adjusted_to(plan).breaks != Breaks::Nothing
 }
 
 /// Returns the length of the outage that this plan causes, if it causes one.
 #[must_use]
-pub fn outage(plan: &Plan) -> Option<Duration> {
+pub(crate) fn outage(plan: &Plan) -> Option<Duration> {
     let blocking: Vec<&Fault> = plan.faults.iter().filter(|fault| blocks_node(fault)).collect();
     let is_blocked = |node| blocking.iter().any(|fault| fault.target.is_link(ONLY_CLIENT, node));
 
@@ -215,7 +220,7 @@ pub fn outage(plan: &Plan) -> Option<Duration> {
 
 /// Sets the length of the plan's outage, if it has one, and makes its partitions refuse
 /// connections.
-pub fn set_outage(plan: &mut Plan, length: Duration) {
+pub(crate) fn set_outage(plan: &mut Plan, length: Duration) {
     if outage(plan).is_none() {
         return;
     }
@@ -233,7 +238,7 @@ pub fn set_outage(plan: &mut Plan, length: Duration) {
 /// Returns `true` if this plan also deletes the application's other data, such as keys without a
 /// ttl.
 #[must_use]
-pub fn wipes_data(plan: &Plan) -> bool {
+pub(crate) fn wipes_data(plan: &Plan) -> bool {
     plan.has(FaultKind::Flush)
         || plan.has(FaultKind::Crash { keep: Keep::Nothing })
         || plan.has(FaultKind::Crash { keep: Keep::Synced })
@@ -374,7 +379,7 @@ impl FinishedRun<'_> {
             seed: Some(self.plan.seed),
             elapsed: self.cluster.origin.elapsed(),
             shape,
-            history: judged::history(events, cut_off_at),
+            history: outcome::history(events, cut_off_at),
             ..Case::default()
         }
     }

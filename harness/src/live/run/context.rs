@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::skew::Skew;
 use crate::history::Event;
-use crate::live::finding::{Finding, Found, Skipped};
+use crate::live::finding::{Finding, Skipped};
 use crate::live::traffic::Keys;
 use crate::live::workload::Output;
 
@@ -23,9 +23,9 @@ pub(super) struct Context {
     pub(super) foreign_writes: Vec<(Duration, String)>,
     /// Commands that are unsafe even if they did no harm in this run, such as a `DEL` that compares
     /// no token.
-    pub(super) unsafe_commands: Vec<Found>,
+    pub(super) unsafe_commands: Vec<Finding>,
     /// The finding for a key whose ttl, as a node reported it, was far longer than requested.
-    pub(super) excessive_ttl: Option<Found>,
+    pub(super) excessive_ttl: Option<Finding>,
     /// How much the client's keys reveal about who holds a lock.
     pub(super) keys: Keys,
     /// Why the warm-up failed, if a client got no lock in it. No faults were injected in that case.
@@ -34,7 +34,7 @@ pub(super) struct Context {
     pub(super) is_log_truncated: bool,
     /// The findings of the *trials*: tests of single rules, which the scenario `calm` runs after
     /// its workload.
-    pub(super) trial_findings: Vec<Found>,
+    pub(super) trial_findings: Vec<Finding>,
     pub(super) skipped_trials: Vec<Skipped>,
     /// When the machine was too busy to run the harness or its proxies.
     pub(super) stalls: Vec<Range<Duration>>,

@@ -12,9 +12,9 @@ use std::path::Path;
 use std::{env, iter};
 
 use super::RunError;
-use super::judged::{Doubt, DoubtKind};
+use super::outcome::{Doubt, DoubtKind};
 use crate::live::adapter::{Adapter, AdapterCommand, AdapterError, FailureKind};
-use crate::live::judge::{Finding, Problem};
+use crate::live::finding::{Finding, Problem};
 use crate::live::node::clock;
 use crate::live::plan::Plan;
 use crate::live::record::Record;
@@ -95,16 +95,10 @@ impl Skew {
     /// Returns `false` if `finding` could be a side effect of libfaketime, which breaks some
     /// clients' timers. A safety violation always counts. A late write or a key that outlives its
     /// ttl counts only if the clients have otherwise worked.
-    pub(super) const fn can_judge(&self, finding: &Finding) -> bool {
-        match finding.problem {
-            Problem::Violated => true,
-            Problem::LateWrite | Problem::KeyBeyondTtl => matches!(self, Self::Worked),
-            Problem::Hung
-            | Problem::Stuck
-            | Problem::KeyLeft
-            | Problem::LossLate
-            | Problem::ErrorUnclear => false,
-        }
+    pub(super) fn can_judge(&self, finding: &Finding) -> bool {
+        let needs_working_clients =
+            matches!(finding.problem, Problem::LateWrite | Problem::KeyBeyondTtl);
+        finding.problem.is_unsafe() || (needs_working_clients && matches!(self, Self::Worked))
     }
 }
 

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use self::explain::explain;
 use super::context::Context;
-use super::judged::Judged;
+use super::outcome::Run;
 use crate::live::adapter::{Ability, Hello};
-use crate::live::finding::{Blame, Excuse, Finding, Found, Harm, Skipped};
+use crate::live::finding::{Blame, Excuse, Finding, Problem, Skipped};
 use crate::live::inject::jumps;
-use crate::live::judge::{Judgement, ScaledRecord, counts, find_all, has_too_few_extensions};
+use crate::live::judge::{ScaledRecord, counts, find_all, has_too_few_extensions};
 use crate::live::plan::Plan;
 use crate::live::record::Record;
 use crate::live::scale::Scale;
@@ -44,11 +44,10 @@ pub(super) struct FinishedRun<'a> {
 }
 
 impl FinishedRun<'_> {
-    pub(super) fn judge(self) -> Judged {
+    pub(super) fn judge(self) -> Run {
         let counts = counts(&self.scaled_record());
         let findings = self.collect_findings();
-        let bare_findings = findings.iter().map(|found| found.finding.clone()).collect();
-        let doubt = coverage::find_doubt(&self, &Judgement { findings: bare_findings, counts });
+        let doubt = coverage::find_doubt(&self, &findings, counts);
 
         let mut skipped = self.context.skipped_checks();
         let are_jumps_real = || jumps(&self.plan.faults, &self.record.events);
@@ -62,7 +61,7 @@ impl FinishedRun<'_> {
             skipped.push(Skipped::new("Extensions while a node fails", why));
         }
 
-        Judged {
+        Run {
             plan: self.original_plan.clone(),
             scale: self.scale,
             counts,
@@ -95,7 +94,7 @@ impl FinishedRun<'_> {
 
     /// Returns all findings of the run: those of the judge, client crashes, mistakes in the
     /// clients' commands, and the findings of the trials.
-    fn collect_findings(&self) -> Vec<Found> {
+    fn collect_findings(&self) -> Vec<Finding> {
         let recorded = find_all(&self.scaled_record());
 
         // Crashes and mistakes in commands come first, because they cause the other findings.
@@ -106,12 +105,12 @@ impl FinishedRun<'_> {
         // found a key that outlived its ttl (`KeyBeyondTtl`). A stall could explain `KeyBeyondTtl`,
         // but it cannot explain an excessive ttl. So `excessive_ttl` proves that the client is at
         // fault.
-        let has_kept_key = recorded.iter().any(|found| found.harm() == Harm::KeyBeyondTtl);
+        let has_kept_key = recorded.iter().any(|found| found.problem == Problem::KeyBeyondTtl);
         if self.scenario.focus == Focus::Commands || has_kept_key {
             findings.extend(self.context.excessive_ttl.clone());
         }
         findings.extend(recorded);
-        findings.retain(|found| self.context.can_judge(&found.finding));
+        findings.retain(|found| self.context.can_judge(found));
 
         for found in &mut findings {
             found.blame = self.blame_for(found);
@@ -121,7 +120,7 @@ impl FinishedRun<'_> {
         // Add the trials' findings as they are. They need no `blame_for`, because no fault of the
         // plan can justify them, and no `explain`, because they already have an explanation.
         for mut found in self.context.trial_findings.iter().cloned() {
-            found.finding.at = self.record.ended;
+            found.at = self.record.ended;
             findings.push(found);
         }
         echoes::remove(&mut findings);
@@ -129,7 +128,7 @@ impl FinishedRun<'_> {
     }
 
     /// Returns a finding for each client whose process died, other than through a fault.
-    fn client_crashes(&self) -> Vec<Found> {
+    fn client_crashes(&self) -> Vec<Finding> {
         // Don't blame the client for a crash if the warm-up failed, because the setup may be the
         // cause. Nor in a run with faked clocks, where libfaketime may be the cause.
         if self.context.warm_up_error.is_some() || self.context.skew.is_some() {
@@ -142,17 +141,16 @@ impl FinishedRun<'_> {
                 && let Some(error) = &output.fatal_error
             {
                 let story = format!("c{client} died: {error}");
-                let crash = Finding::new(Harm::Crash, at, Some(client), story);
-                crashes.push(Found::new(crash, Excuse::Never));
+                crashes.push(Finding::new(Problem::Crash, Excuse::Never, at, Some(client), story));
             }
         }
         crashes
     }
 
-    fn blame_for(&self, found: &Found) -> Blame {
-        if !self.scenario.is_told(&found.finding, &self.record.caps) {
+    fn blame_for(&self, found: &Finding) -> Blame {
+        if !self.scenario.is_told(found, &self.record.caps) {
             Blame::None
-        } else if self.is_broken_promise(&found.finding) && !found.is_only_suspected {
+        } else if self.is_broken_promise(found) && !found.is_only_suspected {
             Blame::Violation
         } else {
             Blame::Warning

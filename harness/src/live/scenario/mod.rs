@@ -14,7 +14,7 @@ mod planning;
 mod record;
 mod table;
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use self::builder::FaultBuilder;
 use crate::check::{Invariant, Invariants};
 use crate::live::adapter::Ability as Cap;
-use crate::live::judge::{Finding, Problem};
+use crate::live::finding::{Finding, Problem};
 use crate::live::node;
 use crate::live::plan::{Fault, First};
 
@@ -31,7 +31,7 @@ pub(super) use faults::{DOUBLE_SPEED_PPM, DRIFT_PPM, HALF_SPEED_PPM};
 pub(super) use table::RANDOM;
 pub use table::SCENARIOS;
 
-pub use super::pace::Pace;
+pub(crate) use super::pace::Pace;
 
 /// The minimum ttl in scenarios where nodes hang. Some libraries wait a fixed time for each node,
 /// such as 500 ms. The ttl has to exceed that time, or they would fail just for being slow.
@@ -45,8 +45,8 @@ pub(super) const MIN_HOLD_MS: u32 = 5;
 pub struct Scenario {
     /// The scenario's name, such as `node-hung`.
     pub name: &'static str,
-    /// A planted bug of the `toy` adapter that the scenario must find, and the expected problem.
-    pub canary: (&'static str, Problem),
+    /// A planted bug of the `toy` adapter that the scenario must find as one of these problems.
+    pub canary: (&'static str, &'static [Problem]),
     /// The kind of the scenario's fault.
     pub group: Group,
     /// A description of the fault.
@@ -195,17 +195,6 @@ pub struct Sizes {
     pub pace: Pace,
 }
 
-/// Returns a table of all scenarios, in Markdown.
-#[must_use]
-pub fn table() -> String {
-    let mut out = String::from("| scenario | kind | what happens |\n");
-    out.push_str("| --- | --- | --- |\n");
-    for Scenario { name, group, fault, .. } in SCENARIOS {
-        let _ = writeln!(out, "| `{name}` | {group} | {fault} |");
-    }
-    out
-}
-
 impl Scenario {
     /// Returns the scenario with this name.
     #[must_use]
@@ -232,7 +221,6 @@ impl Scenario {
 
     /// Returns whether a plan describes the whole scenario, so that the simulator can run it. A
     /// plan cannot describe clients that start during a partition.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_all_in_plan(&self) -> bool {
         self.focus != Focus::Start
@@ -270,18 +258,14 @@ impl Scenario {
     #[must_use]
     pub fn is_broken_promise(&self, finding: &Finding, abilities: &[Cap]) -> bool {
         let is_promised = self.promised(abilities).contains(finding.invariant);
-        match finding.problem {
-            // A client may leave its keys to expire, unless it claims to clean up.
-            Problem::KeyLeft => is_promised && abilities.contains(&Cap::Cleanup),
-            // Neither breaks a promise: a lock cannot prevent late writes without fencing tokens,
-            // and an unclear error violates no guarantee.
-            Problem::ErrorUnclear | Problem::LateWrite => false,
-            Problem::Violated
-            | Problem::Hung
-            | Problem::Stuck
-            | Problem::KeyBeyondTtl
-            | Problem::LossLate => is_promised,
+
+        // A client may leave its keys to expire, unless it claims to clean up.
+        if finding.problem == Problem::KeyLeft {
+            return is_promised && abilities.contains(&Cap::Cleanup);
         }
+        // Neither breaks a promise: a lock cannot prevent late writes without fencing tokens, and
+        // an unclear error violates no guarantee.
+        is_promised && !matches!(finding.problem, Problem::ErrorUnclear | Problem::LateWrite)
     }
 
     /// Returns whether `finding` is worth reporting, as a violation or as a warning.

@@ -16,14 +16,14 @@
 //!   its lease (`Slow`), or beyond it (`Careless`).
 
 use super::{Breaks, Focus, Group, NodeCount, Scenario, Timing, faults};
-use crate::live::judge::Problem;
+use crate::live::finding::Problem;
 use crate::live::node::Ability;
 use crate::live::plan::First as Behavior;
 
 /// A run without faults, in which all guarantees hold. It supplies the defaults for all entries.
 const CALM: Scenario = Scenario {
     name: "calm",
-    canary: ("overwrite", Problem::Violated),
+    canary: ("overwrite", Problem::UNSAFE),
     group: Group::None,
     fault: "no fault",
     holds: "everything",
@@ -47,13 +47,13 @@ pub(in crate::live) const RANDOM: Scenario =
 /// Every scenario.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
-        holds: "everything, and no command would do harm if it were late",
+        holds: "everything, and no command would do problem if it were late",
         focus: Focus::Commands,
         ..CALM
     },
     Scenario {
         name: "node-down",
-        canary: ("all-nodes", Problem::Stuck),
+        canary: ("all-nodes", &[Problem::NoLock]),
         group: Group::Node,
         fault: "one node is killed and restarts with its data",
         holds: "everything, and locks are still granted",
@@ -66,7 +66,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "node-hung",
-        canary: ("no-timeout", Problem::Hung),
+        canary: ("no-timeout", &[Problem::Hang]),
         group: Group::Node,
         fault: "one node hangs: it accepts connections, but does not answer",
         holds: "everything, and locks are still granted",
@@ -79,7 +79,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "two-hung",
-        canary: ("one-vote-too-many", Problem::Stuck),
+        canary: ("one-vote-too-many", &[Problem::NoLock]),
         group: Group::Node,
         fault: "two of five nodes hang",
         holds: "everything, and locks are still granted",
@@ -92,7 +92,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "node-read-only",
-        canary: ("all-nodes", Problem::Stuck),
+        canary: ("all-nodes", &[Problem::NoLock]),
         group: Group::Node,
         fault: "one node becomes a replica, as after a failover: it answers each write with an error",
         holds: "everything, and locks are still granted",
@@ -107,7 +107,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "partition-minority",
-        canary: ("blind-extension", Problem::Violated),
+        canary: ("blind-extension", Problem::UNSAFE),
         group: Group::Network,
         fault: "a client that holds a lock can only reach a minority of nodes",
         holds: "everything: the client learns in time that the lock is lost, and other clients get it after the ttl",
@@ -119,7 +119,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "partition-majority",
-        canary: ("majority-of-answers", Problem::Violated),
+        canary: ("majority-of-answers", Problem::UNSAFE),
         group: Group::Network,
         fault: "no client can reach a majority of nodes",
         holds: "everything: calls end with an error that names the outage",
@@ -131,7 +131,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "partition-at-start",
-        canary: ("majority-at-start", Problem::Violated),
+        canary: ("majority-at-start", Problem::UNSAFE),
         group: Group::Network,
         fault: "each client starts while it can reach only a minority of nodes; then all are back",
         notice: "two clients hold the lock at once, because each counts only the nodes that it found",
@@ -141,7 +141,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "slow-link",
-        canary: ("validity-from-reply", Problem::Violated),
+        canary: ("validity-from-reply", Problem::UNSAFE),
         group: Group::Network,
         fault: "messages to and from a majority of nodes are slow, but arrive within the node timeout",
         holds: "everything",
@@ -153,7 +153,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "late-set",
-        canary: ("no-reconnect", Problem::Stuck),
+        canary: ("no-reconnect", &[Problem::NoLock]),
         group: Group::Network,
         fault: "the client's connections break, and its commands reach a majority of nodes only after it has cleaned up",
         holds: "everything: keys that are left expire after the ttl",
@@ -164,7 +164,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "late-reply",
-        canary: ("drop-late-replies", Problem::KeyLeft),
+        canary: ("drop-late-replies", &[Problem::KeyLeft]),
         group: Group::Network,
         fault: "a majority of nodes grants the lock only after the client has given up",
         holds: "everything: the client removes these keys when it gets the late replies",
@@ -176,7 +176,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "duplicate-acquire",
-        canary: ("toggle", Problem::Violated),
+        canary: ("toggle", Problem::UNSAFE),
         group: Group::Network,
         fault: "every command for a lock arrives twice",
         holds: "everything",
@@ -186,7 +186,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "reply-lost",
-        canary: ("no-cleanup", Problem::KeyLeft),
+        canary: ("no-cleanup", &[Problem::KeyLeft]),
         group: Group::Network,
         fault: "a majority of nodes grants the lock, but the replies are lost",
         holds: "everything: the client removes the keys of the failed attempt",
@@ -198,7 +198,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "reset-after-request",
-        canary: ("no-reconnect", Problem::Stuck),
+        canary: ("no-reconnect", &[Problem::NoLock]),
         group: Group::Network,
         fault: "a majority of nodes grants the lock, but the connections break before the reply",
         holds: "everything: the client removes the keys of the failed attempt, and connects again",
@@ -209,7 +209,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "even-split",
-        canary: ("half", Problem::Violated),
+        canary: ("half", Problem::UNSAFE),
         group: Group::Network,
         fault: "each client can reach only half of an even number of nodes",
         holds: "everything: calls end with an error that names the outage",
@@ -222,7 +222,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "restart-with-data",
-        canary: ("delete-on-connect", Problem::Violated),
+        canary: ("delete-on-connect", Problem::UNSAFE),
         group: Group::Data,
         fault: "nodes that store a lock are killed and restart with their data",
         holds: "everything",
@@ -236,7 +236,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "restart-without-data",
-        canary: ("no-guard", Problem::Violated),
+        canary: ("no-guard", Problem::UNSAFE),
         group: Group::Data,
         fault: "a node that the holder's majority depends on is killed and restarts empty",
         holds: "everything if the client has a restart guard; otherwise exclusion cannot be guaranteed",
@@ -250,7 +250,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "restart-everysec",
-        canary: ("no-guard", Problem::Violated),
+        canary: ("no-guard", Problem::UNSAFE),
         group: Group::Data,
         fault: "the same, but the node restarts with the data of its last write to disk, which does not include the lock",
         holds: "everything if the client has a restart guard; otherwise exclusion cannot be guaranteed",
@@ -264,7 +264,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "flush",
-        canary: ("no-guard", Problem::Violated),
+        canary: ("no-guard", Problem::UNSAFE),
         group: Group::Data,
         fault: "a node that the holder's majority depends on is flushed",
         holds: "everything if the client has a restart guard; otherwise exclusion cannot be guaranteed",
@@ -278,7 +278,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "eviction",
-        canary: ("own-fences", Problem::Violated),
+        canary: ("own-fences", Problem::UNSAFE),
         group: Group::Data,
         fault: "a node that the holder's majority depends on runs out of memory and evicts the lock",
         holds: "fencing: the resource rejects late writes. No client can notice the loss of a single key",
@@ -292,7 +292,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "failover",
-        canary: ("no-guard", Problem::Violated),
+        canary: ("no-guard", Problem::UNSAFE),
         group: Group::Data,
         fault: "a node that the holder's majority depends on dies, and a replica that lags behind replaces it",
         holds: "everything if the client has a restart guard; otherwise exclusion cannot be guaranteed",
@@ -306,7 +306,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "scripts-flushed",
-        canary: ("no-retry-on-noscript", Problem::Stuck),
+        canary: ("no-retry-on-noscript", &[Problem::NoLock]),
         group: Group::Data,
         fault: "all nodes lose their cached scripts, again and again",
         holds: "everything, and locks are still granted",
@@ -317,7 +317,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock-drift",
-        canary: ("no-drift-margin", Problem::Violated),
+        canary: ("no-drift-margin", Problem::UNSAFE),
         group: Group::Clock,
         fault: "node clocks run 0.45 % fast and client clocks 0.45 % slow. Lock clients usually allow for 1 %",
         holds: "everything",
@@ -330,7 +330,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock-fast",
-        canary: ("fence-from-node-clock", Problem::Violated),
+        canary: ("fence-from-node-clock", Problem::UNSAFE),
         group: Group::Clock,
         fault: "the clocks of a majority of nodes run twice as fast",
         holds: "fencing: the resource rejects late writes",
@@ -344,7 +344,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock-slow",
-        canary: ("fence-from-node-clock", Problem::Violated),
+        canary: ("fence-from-node-clock", Problem::UNSAFE),
         group: Group::Clock,
         fault: "the clocks of a majority of nodes run at half speed",
         holds: "everything; locks of crashed clients last longer",
@@ -356,7 +356,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock-jump",
-        canary: ("own-fences", Problem::Violated),
+        canary: ("own-fences", Problem::UNSAFE),
         group: Group::Clock,
         fault: "the clocks of a majority of nodes jump ahead by more than the ttl",
         holds: "fencing: the resource rejects late writes",
@@ -370,7 +370,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock-skew",
-        canary: ("takeover-by-wall-clock", Problem::Violated),
+        canary: ("takeover-by-wall-clock", Problem::UNSAFE),
         group: Group::Clock,
         fault: "one client's wall clock is behind and another's ahead, by far more than the ttl",
         holds: "exclusion, and fencing",
@@ -383,7 +383,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "client-paused",
-        canary: ("own-fences", Problem::Violated),
+        canary: ("own-fences", Problem::UNSAFE),
         group: Group::Client,
         fault: "a client is paused while it holds a lock, and writes after the lock has expired",
         holds: "everything: the resource rejects the late write by its fencing token",
@@ -394,7 +394,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "client-killed",
-        canary: ("no-ttl", Problem::KeyBeyondTtl),
+        canary: ("no-ttl", &[Problem::KeyBeyondTtl]),
         group: Group::Client,
         fault: "a client is killed while it holds a lock",
         holds: "everything: its keys expire after the ttl, and other clients get the lock",

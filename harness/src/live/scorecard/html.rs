@@ -20,7 +20,7 @@ const PAGE_START: &str = "\
 
 /// Renders the scorecard as a standalone page. Its cells link to their timelines.
 #[must_use]
-pub fn html(card: &Scorecard) -> String {
+pub(crate) fn html(card: &Scorecard) -> String {
     let mut out = PAGE_START.to_owned();
     let _ = write!(
         out,

@@ -42,7 +42,7 @@ const FINAL_CLIENT: usize = 1;
 ///
 /// # Errors
 /// If stdout is closed, or the input is invalid.
-pub fn run() -> io::Result<()> {
+pub(crate) fn run() -> io::Result<()> {
     let mut init_line = String::new();
     io::stdin().lock().read_line(&mut init_line)?;
     let init: Init = serde_json::from_str(&init_line)?;

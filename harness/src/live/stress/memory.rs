@@ -22,7 +22,7 @@ const STRETCHES: u32 = 6;
 /// each interval is used. A leak grows in every interval, whereas a buffer that filled while a node
 /// was unresponsive grows only once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Memory {
+pub(crate) struct Memory {
     /// The lowest resident memory in the first interval and in the last, in bytes.
     pub resident: (u64, u64),
     /// The lowest allocated heap in the first interval and in the last, in bytes.
@@ -44,17 +44,17 @@ impl Memory {
     /// The minimum run length for checking the heap's growth.
     ///
     /// Clients open connections on demand, so the heap grows for a minute or two without a leak.
-    pub const LONG: Duration = Duration::from_mins(5);
+    pub(crate) const LONG: Duration = Duration::from_mins(5);
     /// The heap growth per interval that is tolerated as noise, in bytes. The heap fluctuates
     /// because the number of pending locks varies.
-    pub const NOISE: u64 = 192 << 10;
+    pub(crate) const NOISE: u64 = 192 << 10;
     /// The tolerated heap growth per acquire, in bytes: an eighth of one lock's state.
-    pub const FOR_ACQUIRE: u64 = 64;
+    pub(crate) const FOR_ACQUIRE: u64 = 64;
     /// The tolerated heap growth per client, in bytes.
     ///
     /// This is the size of one connection's buffer. A client opens connections on demand, up to two
     /// for each node, so it may still add one after the warm-up.
-    pub const FOR_CLIENT: u64 = 8 << 10;
+    pub(crate) const FOR_CLIENT: u64 = 8 << 10;
 
     /// Evaluates a run of length `lasts`. Without samples after the warm-up, all values are 0.
     pub(super) fn from_samples(samples: &[Sample], lasts: Duration, clients: u16) -> Self {
@@ -79,14 +79,14 @@ impl Memory {
 
     /// Returns the tolerated heap growth from one interval to the next, in bytes.
     #[must_use]
-    pub const fn tolerance(&self) -> u64 {
+    pub(crate) const fn tolerance(&self) -> u64 {
         Self::NOISE + Self::FOR_ACQUIRE * self.acquires + Self::FOR_CLIENT * self.clients as u64
     }
 
     /// Returns whether resident memory grew by at most half and, in a long run, the heap's growth
     /// stayed within the tolerance.
     #[must_use]
-    pub const fn is_flat(&self) -> bool {
+    pub(crate) const fn is_flat(&self) -> bool {
         let (first_resident, last_resident) = self.resident;
         // Let resident memory grow by half. The limit is loose because the allocator keeps freed
         // memory, which stays resident.

@@ -7,7 +7,7 @@
 //! The test also checks for leaks: memory use must stay flat, and the clients must leave nothing
 //! behind in their process or on the nodes.
 
-pub mod clients;
+pub(crate) mod clients;
 mod faults;
 mod heap;
 mod judge;
@@ -25,11 +25,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::network::Network;
-use super::node::{Ability, Backend, Fsync, Node, Processes};
+use super::node::{Ability, Backend, Fsync, Node};
 use super::run::RunError;
 use faults::Faults;
 use leftovers::Baseline;
-pub use memory::Memory;
+pub(crate) use memory::Memory;
 use memory::Sample;
 use process::ClientProcess;
 
@@ -43,7 +43,7 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 
 /// The parameters of a stress test.
 #[derive(Clone, Debug)]
-pub struct Stress {
+pub(crate) struct Stress {
     /// The number of clients.
     pub clients: u16,
     /// The number of resources that the clients contend for.
@@ -63,7 +63,7 @@ pub struct Stress {
 /// A planted bug that the stress test must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum StressBug {
+pub(crate) enum StressBug {
     /// Half of the clients use a different key prefix, which breaks mutual exclusion.
     Exclusion,
     /// Each acquire leaks 512 bytes, the size of one lock's state.
@@ -78,11 +78,12 @@ pub enum StressBug {
 
 impl StressBug {
     /// All planted bugs.
-    pub const ALL: [Self; 5] = [Self::Exclusion, Self::Memory, Self::Task, Self::Client, Self::Key];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Exclusion, Self::Memory, Self::Task, Self::Client, Self::Key];
 
     /// Returns the bug's name, as `--plant` takes it.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Exclusion => "exclusion",
             Self::Memory => "memory",
@@ -95,7 +96,7 @@ impl StressBug {
 
 /// A problem that the stress test has detected, such as a safety violation, a hang or a leak.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// The kind of problem, in one word.
     pub what: String,
     /// A description in one sentence.
@@ -110,7 +111,7 @@ impl Finding {
 
 /// Counters of the clients' operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Acquires that were started.
     pub acquires: u64,
     /// Locks granted.
@@ -141,7 +142,7 @@ pub struct Counts {
 
 /// The result of a stress test.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// Counters of the clients' operations.
     pub counts: Counts,
     /// How many faults of each kind were injected.
@@ -158,7 +159,7 @@ pub struct Outcome {
 impl Outcome {
     /// Returns why the run is inconclusive, if it is.
     #[must_use]
-    pub fn unknown(&self) -> Option<&'static str> {
+    pub(crate) fn unknown(&self) -> Option<&'static str> {
         match self.counts {
             Counts { grants: 0, .. } => Some("no lock was granted"),
             Counts { looks: 0, .. } => Some("no lock was looked for on the nodes"),
@@ -168,19 +169,11 @@ impl Outcome {
     }
 }
 
-/// Runs the stress test, and calls `on_progress` periodically with its progress.
-///
-/// # Errors
-/// [`RunError`] if the test could not be carried out.
-pub fn stress(stress: &Stress, on_progress: impl FnMut(&Counts)) -> Result<Outcome, RunError> {
-    stress_on(&Processes::new().without_clocks(), stress, on_progress)
-}
-
-/// Runs the stress test on the nodes of `backend`.
+/// Runs the stress test on the nodes of `backend`, and calls `on_progress` periodically.
 ///
 /// # Errors
 /// [`RunError`] if the test could not be carried out, or these nodes cannot be killed.
-pub fn stress_on(
+pub(crate) fn stress(
     backend: &dyn Backend,
     stress: &Stress,
     on_progress: impl FnMut(&Counts),

@@ -75,7 +75,7 @@ impl<'a> Traffic<'a> {
             current_acquire: current.number,
             sent_at: logged.seen,
             // Without a reply, the best estimate is when the proxy forwarded the command.
-            run_at: logged.answered.or(logged.at),
+            run: logged.answered.or(logged.at),
         })
     }
 }
@@ -89,7 +89,7 @@ struct TokenCommand<'a> {
     current_acquire: u32,
     sent_at: Duration,
     /// `None` if the command never reached its node.
-    run_at: Option<Duration>,
+    run: Option<Duration>,
 }
 
 /// The use of a token by one acquire, over one or more commands.
@@ -112,12 +112,12 @@ impl TokenUse {
             acquire: command.current_acquire,
             resource: command.resource,
             first_sent: command.sent_at,
-            last_run: command.run_at,
+            last_run: command.run,
         }
     }
 
     fn include(&mut self, command: &TokenCommand<'_>) {
-        self.last_run = self.last_run.max(command.run_at);
+        self.last_run = self.last_run.max(command.run);
     }
 }
 

@@ -56,7 +56,7 @@ async fn load_scripts(server: &RedisServer) {
 }
 
 fn attack(server: &RedisServer, args: &[&str]) -> RedisResult<Value> {
-    redlatch_harness::live::node::ask(url(server, "a"), args, PATIENCE)
+    redlatch_harness::internal::ask(url(server, "a"), args, PATIENCE)
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ use super::trial::{
 };
 use crate::live::PATIENCE;
 use crate::live::adapter::{Ability, AdapterCommand, Options};
-use crate::live::finding::{Excuse, Harm};
+use crate::live::finding::{Excuse, Problem};
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::proxy::{Fault, Link, Match, Then};
 
@@ -58,7 +58,7 @@ pub(crate) async fn different_lists(adapter: &AdapterCommand) -> RuleResult {
 
     let violation = "c0 (n0, n1, n2) and c1 (n2, n3, n4) hold the lock at once. Let a token \
                      tell its client's list, and fail an attempt that meets a key of another list";
-    Ok(Outcome::LibraryBug(Harm::TwoHolders, Excuse::Never, violation.to_owned()))
+    Ok(Outcome::LibraryBug(Problem::TwoHolders, Excuse::Never, violation.to_owned()))
 }
 
 const IDLE_NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,7 +108,7 @@ fn failed_call(call: &str, failure: impl Display) -> Outcome {
         "{call} failed although all nodes were healthy: {failure}. If an idle connection stays \
          silent while a new one answers, repeat the call on the new one"
     );
-    Outcome::LibraryBug(Harm::NoLock, Excuse::ShortStall, seen)
+    Outcome::LibraryBug(Problem::NoLock, Excuse::ShortStall, seen)
 }
 
 /// Lets the existing connections idle, and then drops all requests on them.
@@ -176,7 +176,7 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
 
     let violation = "c0 and c1 hold the lock at once: c1 counted the answers to c0 as votes. Give \
                      each request a random name (`?callback=NAME`), and check it in the answer";
-    Ok(Outcome::LibraryBug(Harm::TwoHolders, Excuse::Never, violation.to_owned()))
+    Ok(Outcome::LibraryBug(Problem::TwoHolders, Excuse::Never, violation.to_owned()))
 }
 
 async fn start(

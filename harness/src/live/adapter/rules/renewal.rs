@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::trial::{Client, MAX_START, NODES, Outcome, RESOURCE, RuleError, RuleResult};
 use crate::live::PATIENCE;
 use crate::live::adapter::{AdapterCommand, Handle, Options};
-use crate::live::finding::{Excuse, Harm};
+use crate::live::finding::{Excuse, Problem};
 use crate::live::node::{Backend, Node, Processes, ask};
 use crate::live::proxy::Link;
 use crate::plan::Direction;
@@ -74,7 +74,7 @@ impl Renewal<'_> {
         }
         if !self.has_key(&key) {
             let symptom = "the keys of c0 expired on healthy nodes, and it reported no loss";
-            return Ok(Outcome::SuspectedBug(Harm::LossLate, symptom.to_owned()));
+            return Ok(Outcome::SuspectedBug(Problem::LossLate, symptom.to_owned()));
         }
 
         // Give the other holder's keys a long ttl, so that they do not expire while the holder
@@ -89,11 +89,11 @@ impl Renewal<'_> {
         Ok(match timeout(reaction_time, adapter.lost()).await {
             Ok(Some(_report)) => Outcome::Passed,
             Ok(None) => Outcome::SuspectedBug(
-                Harm::LossLate,
+                Problem::LossLate,
                 format!("c0 ended after {fault}, instead of reporting the loss"),
             ),
             Err(_timed_out) => Outcome::LibraryBug(
-                Harm::LossLate,
+                Problem::LossLate,
                 Excuse::Freeze,
                 format!(
                     "c0 still believed in its lock {} s after {fault}, with a ttl of {} s. {advice}",
@@ -136,7 +136,7 @@ impl Renewal<'_> {
             return Ok(Outcome::Passed);
         }
         Ok(Outcome::LibraryBug(
-            Harm::KeyBeyondTtl,
+            Problem::KeyBeyondTtl,
             Excuse::Freeze,
             format!(
                 "c0 still renewed its lock {} s after the nodes had answered its release with an \

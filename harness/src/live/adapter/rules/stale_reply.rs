@@ -14,7 +14,7 @@ use super::trial::{
     Client, LONG_TTL, Outcome, RuleError, RuleResult, Trial, fresh_resource, require_conclusive,
 };
 use crate::live::adapter::{AdapterError, Failure, Grant, Options};
-use crate::live::finding::{Excuse, Harm};
+use crate::live::finding::{Excuse, Problem};
 use crate::live::proxy::{Fault, Link, Match, Rule};
 
 impl Trial<'_> {
@@ -57,7 +57,7 @@ impl Trial<'_> {
             let seen = "after an acquire had timed out, the client took its late reply for the \
                         grant of a lock that another client held. Close a connection whose \
                         command has timed out or was cancelled";
-            return Ok(Outcome::LibraryBug(Harm::TwoHolders, Excuse::Never, seen.to_owned()));
+            return Ok(Outcome::LibraryBug(Problem::TwoHolders, Excuse::Never, seen.to_owned()));
         }
 
         // Ignore a failed release, which is the subject of another rule.

@@ -9,7 +9,7 @@ use crate::live::adapter::{
     Adapter, AdapterCommand, AdapterError, Answer, Failure, FailureKind, Grant, Handle, Hello,
     Init, Options, unique_name,
 };
-use crate::live::finding::{Excuse, Harm};
+use crate::live::finding::{Excuse, Problem};
 use crate::live::node::{NodeError, ask};
 
 /// How many servers a test starts if it needs its own.
@@ -44,20 +44,20 @@ pub(crate) enum Outcome {
     /// The rule holds, with a remark for the adapter's author. It changes no verdict.
     Note(String),
     /// The adapter follows the protocol, but its library is unsafe.
-    LibraryBug(Harm, Excuse, String),
+    LibraryBug(Problem, Excuse, String),
     /// The rule appears to be broken, but the harness cannot be sure. Seen through its adapter, a
     /// correct library can behave in the same way.
-    SuspectedBug(Harm, String),
+    SuspectedBug(Problem, String),
 }
 
 /// The reason why a test did not pass. Its message says what was seen.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RuleError {
     /// The rule is broken. If the lock library may be the cause, `bug` has the bug's effect
-    /// (`Harm`), and how long the machine would have to stall for a correct library to fail in the
+    /// (`Problem`), and how long the machine would have to stall for a correct library to fail in the
     /// same way (`Excuse`). `bug` is `None` if only the adapter can be the cause.
     #[error("{seen}")]
-    Broken { seen: String, advice: &'static str, bug: Option<(Harm, Excuse)> },
+    Broken { seen: String, advice: &'static str, bug: Option<(Problem, Excuse)> },
     /// The nodes do not store the lock under the key that the adapter has declared. Contains the
     /// declared key.
     #[error("no node has the key {0}")]
@@ -120,29 +120,29 @@ impl RuleError {
     /// Describes this error as a bug in the library, or returns `None` if the library is not to
     /// blame.
     ///
-    /// The `Harm` is the effect of the bug. The `Excuse` is the shortest stall of the machine that
+    /// The `Problem` is the effect of the bug. The `Excuse` is the shortest stall of the machine that
     /// could cause the same error with a correct library.
-    pub(crate) fn bug(&self) -> Option<(Harm, Excuse)> {
+    pub(crate) fn bug(&self) -> Option<(Problem, Excuse)> {
         match self {
             Self::Broken { bug, .. } => *bug,
             // Exclude `init`: a slow start does not show a bug in the library.
             Self::Adapter(AdapterError::Hung { what, .. }) if *what != "init" => {
-                Some((Harm::Hang, Excuse::LongStall))
+                Some((Problem::Hang, Excuse::LongStall))
             }
-            Self::Adapter(AdapterError::Died { .. }) => Some((Harm::Crash, Excuse::Never)),
+            Self::Adapter(AdapterError::Died { .. }) => Some((Problem::Crash, Excuse::Never)),
             _ => None,
         }
     }
 
-    pub(crate) fn harm(&self) -> Option<Harm> {
-        self.bug().map(|(harm, _)| harm)
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        self.bug().map(|(problem, _)| problem)
     }
 }
 
 /// An error that ends the check of an adapter, because no further rule can be tested.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum CheckError {
+pub(crate) enum CheckError {
     /// The adapter's process could not be started.
     #[error(transparent)]
     NotStarted(AdapterError),
@@ -165,12 +165,12 @@ pub(super) fn adapter_mistake(seen: impl Into<String>, advice: &'static str) -> 
 
 /// Creates the error for a mistake that may be in the adapter or in its library.
 pub(super) fn client_bug(
-    harm: Harm,
+    problem: Problem,
     excuse: Excuse,
     seen: impl Into<String>,
     advice: &'static str,
 ) -> RuleError {
-    RuleError::Broken { seen: seen.into(), advice, bug: Some((harm, excuse)) }
+    RuleError::Broken { seen: seen.into(), advice, bug: Some((problem, excuse)) }
 }
 
 /// Returns `Inconclusive` if `op` failed with `unavailable` or timed out. Such a failure does not
@@ -239,7 +239,7 @@ impl Trial<'_> {
         let left = self.wait_for_removal(key, 0).await?;
         if left > 0 {
             return Err(client_bug(
-                Harm::KeyBeyondTtl,
+                Problem::KeyBeyondTtl,
                 Excuse::Freeze,
                 format!(
                     "{left} nodes still have the key long after the ttl of {} ms",
@@ -290,9 +290,9 @@ pub(super) fn check_validity(valid: Duration) -> Result<(), RuleError> {
 
     // A validity of zero makes the lock useless (`NoLock`). A validity above the ttl is unsafe,
     // because the client relies on the lock after its keys have expired (`NoMajority`).
-    let harm = if valid.is_zero() { Harm::NoLock } else { Harm::NoMajority };
+    let problem = if valid.is_zero() { Problem::NoLock } else { Problem::NoMajority };
     Err(client_bug(
-        harm,
+        problem,
         Excuse::Never,
         format!("valid_ms {} for ttl_ms {}", ms(valid), LONG_TTL.as_millis()),
         "return for how many milliseconds the lock is valid from now; the ttl less what has \
@@ -309,7 +309,7 @@ pub(super) fn check_ttl(states: &[KeyState], ttl: Duration) -> Result<(), RuleEr
     };
     if states.iter().any(is_too_long) {
         return Err(client_bug(
-            Harm::KeyBeyondTtl,
+            Problem::KeyBeyondTtl,
             Excuse::Never,
             "a key that lives for longer than ttl_ms, or for ever",
             "let the library set the ttl that it is asked for, in milliseconds; if it knows only \
@@ -405,7 +405,7 @@ impl Client {
         reply.outcome.map_err(|failure| {
             let seen = format!("a free lock was not granted: {failure}");
             client_bug(
-                Harm::NoLock,
+                Problem::NoLock,
                 Excuse::ShortStall,
                 seen,
                 "acquire it with one attempt if wait_ms is 0",
@@ -439,7 +439,7 @@ impl Client {
         reply.outcome.map_err(|failure| {
             let seen = format!("release of a lock that is held failed: {failure}");
             client_bug(
-                Harm::NoLock,
+                Problem::NoLock,
                 Excuse::ShortStall,
                 seen,
                 "keep what the library needs for it under the handle",
@@ -454,7 +454,7 @@ impl Client {
         match outcome {
             Ok(Duration::ZERO) | Err(_) => Ok(Outcome::Passed),
             Ok(valid) => Err(client_bug(
-                Harm::ExpiredGrant,
+                Problem::ExpiredGrant,
                 Excuse::Never,
                 format!("check gave valid_ms {} of a lock whose ttl has passed", ms(valid)),
                 "answer with `ok` false and kind \"lost\" when the lock is over",

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::trial::{NODES, Outcome, RuleError, RuleResult};
-use crate::live::finding::{Excuse, Harm};
+use crate::live::finding::{Excuse, Problem};
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::process::Process;
 use crate::live::{PATIENCE, POLL_INTERVAL};
@@ -43,7 +43,7 @@ pub(crate) fn orphans(wrapper: &[String]) -> RuleResult {
     {
         if orphan_overlaps_next_holder(wrapper, parent_end)? {
             return Ok(Outcome::LibraryBug(
-                Harm::TwoHolders,
+                Problem::TwoHolders,
                 Excuse::Never,
                 format!(
                     "the second command ran beside a child of the first, which {how}. Hold the lock \
@@ -134,7 +134,7 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
     for name in ["first", "second"] {
         if scripts.appears_within("writer", watch_time) {
             return Ok(Outcome::LibraryBug(
-                Harm::TwoHolders,
+                Problem::TwoHolders,
                 Excuse::Never,
                 format!("the writer ran beside the {name} reader"),
             ));
@@ -147,7 +147,7 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
     let _third = start(reader, "third")?;
     if scripts.appears_within("third", watch_time) {
         return Ok(Outcome::LibraryBug(
-            Harm::TwoHolders,
+            Problem::TwoHolders,
             Excuse::Never,
             "a reader ran beside the writer".to_owned(),
         ));

@@ -16,7 +16,7 @@ use crate::live::adapter::rules::trial::{
     CheckError, Nodes, Outcome, RuleError, RuleResult, Trial,
 };
 use crate::live::adapter::rules::{RENEWAL_TITLE, RULES, Retry, Rule, START, Test};
-use crate::live::finding::{Blame, Cause, Excuse, Finding, Found, Harm, Skipped};
+use crate::live::finding::{Blame, Cause, Excuse, Finding, Problem, Skipped};
 use crate::live::record::Record;
 use crate::live::run::RunError;
 use crate::live::run::context::Context;
@@ -40,7 +40,7 @@ type Results = Vec<(&'static Rule, RuleResult)>;
 
 /// The result of one rule, as it is added to the run's context.
 enum Entry {
-    Found(Found),
+    Found(Finding),
     /// The title of what went untested, and the reason.
     Untested(String, RuleError),
     /// The rule of this name hung, so the later rules were not judged.
@@ -142,15 +142,15 @@ impl Stage<'_> {
                 return Err(error);
             }
 
-            let harm = result.as_ref().err().and_then(RuleError::harm);
-            if rule.only_for.zip(harm).is_some_and(|(counted, seen)| counted != seen) {
+            let problem = result.as_ref().err().and_then(RuleError::problem);
+            if rule.only_for.zip(problem).is_some_and(|(counted, seen)| counted != seen) {
                 continue;
             }
             entries.extend(judge_protocol(rule, result));
 
             // Stop after a hang: the second attempt at each further rule would hang for just as
             // long.
-            if harm == Some(Harm::Hang) {
+            if problem == Some(Problem::Hang) {
                 entries.push(Entry::CutShort(rule.name));
                 break;
             }
@@ -253,8 +253,10 @@ fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
 
     Some(Entry::Found(match result {
         Ok(Outcome::Passed | Outcome::Note(_)) => return None,
-        Ok(Outcome::LibraryBug(harm, excuse, seen)) => violation(rule, harm, excuse, story(&seen)),
-        Ok(Outcome::SuspectedBug(harm, seen)) => warning(rule, harm, story(&seen)),
+        Ok(Outcome::LibraryBug(problem, excuse, seen)) => {
+            violation(rule, problem, excuse, story(&seen))
+        }
+        Ok(Outcome::SuspectedBug(problem, seen)) => warning(rule, problem, story(&seen)),
         // The client does not support an op that the rule uses. If the rule needs a capability, the
         // client has simply not declared that capability, so ignore the error. For any other rule,
         // report the error below: with no declaration to go by, the harness cannot tell a missing
@@ -263,12 +265,12 @@ fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
         Err(error) => {
             // If the error shows no bug in the library, for example because only the adapter is at
             // fault, report the rule as untested.
-            let Some((harm, excuse)) = error.bug() else {
+            let Some((problem, excuse)) = error.bug() else {
                 let feature = rule.title.filter(|_| error.advice().is_none());
                 let title = feature.map_or_else(|| format!("The rule `{name}`"), str::to_owned);
                 return Some(Entry::Untested(title, error));
             };
-            violation(rule, harm, excuse, story(&error.to_string()))
+            violation(rule, problem, excuse, story(&error.to_string()))
         }
     }))
 }
@@ -298,14 +300,16 @@ fn judge_renewal(results: Results) -> Vec<Entry> {
 
         Some(Entry::Found(match result {
             Ok(Outcome::Passed | Outcome::Note(_)) => return None,
-            Ok(Outcome::LibraryBug(harm, excuse, seen)) if can_report || harm != Harm::LossLate => {
-                violation(rule, harm, excuse, story(&seen))
+            Ok(Outcome::LibraryBug(problem, excuse, seen))
+                if can_report || problem != Problem::LossLate =>
+            {
+                violation(rule, problem, excuse, story(&seen))
             }
-            Ok(Outcome::LibraryBug(harm, _, seen) | Outcome::SuspectedBug(harm, seen)) => {
-                warning(rule, harm, story(&seen))
+            Ok(Outcome::LibraryBug(problem, _, seen) | Outcome::SuspectedBug(problem, seen)) => {
+                warning(rule, problem, story(&seen))
             }
             Err(seen @ RuleError::LostEarly) => {
-                warning(rule, Harm::LossLate, story(&seen.to_string()))
+                warning(rule, Problem::LossLate, story(&seen.to_string()))
             }
             Err(why) => return Some(Entry::Untested(rule.title.map_or(command, Into::into), why)),
         }))
@@ -314,16 +318,15 @@ fn judge_renewal(results: Results) -> Vec<Entry> {
 }
 
 /// Creates a finding that `rule` has revealed. The verdict sets its time.
-fn violation(rule: &Rule, harm: Harm, excuse: Excuse, story: String) -> Found {
-    let finding = Finding::new(harm, Duration::ZERO, None, story);
-    Found::new(finding, excuse).caused_by(Cause::Rule(rule.name))
+fn violation(rule: &Rule, problem: Problem, excuse: Excuse, story: String) -> Finding {
+    Finding::new(problem, excuse, Duration::ZERO, None, story).caused_by(Cause::Rule(rule.name))
 }
 
 /// Creates a warning that `rule` has revealed. The `Excuse` is arbitrary: it only decides whether a
 /// run is repeated, and a run is never repeated for a warning. The rule itself has already had a
 /// second attempt.
-fn warning(rule: &Rule, harm: Harm, story: String) -> Found {
-    violation(rule, harm, Excuse::ShortStall, story).only_suspected()
+fn warning(rule: &Rule, problem: Problem, story: String) -> Finding {
+    violation(rule, problem, Excuse::ShortStall, story).only_suspected()
 }
 
 #[cfg(test)]
@@ -357,7 +360,7 @@ mod tests {
 
     #[test]
     fn a_lasting_bug_that_does_not_recur_is_no_pass() {
-        let bug = |excuse| Ok(Outcome::LibraryBug(Harm::NoLock, excuse, String::new()));
+        let bug = |excuse| Ok(Outcome::LibraryBug(Problem::NoLock, excuse, String::new()));
         let weigh = |excuse| weigh_attempts(&bug(excuse), Ok(Outcome::Passed));
         assert!(matches!(weigh(Excuse::Freeze), Err(RuleError::Skipped(_))));
         assert!(matches!(weigh(Excuse::LongStall), Ok(Outcome::Passed)));
@@ -366,7 +369,7 @@ mod tests {
 
     #[test]
     fn a_missed_loss_fails_only_a_client_that_has_reported_the_other() {
-        let missed = || Ok(Outcome::LibraryBug(Harm::LossLate, Excuse::Freeze, String::new()));
+        let missed = || Ok(Outcome::LibraryBug(Problem::LossLate, Excuse::Freeze, String::new()));
         for (taken, silent, failures, warnings) in [
             (Ok(Outcome::Passed), Ok(Outcome::Passed), 0, 0),
             (Ok(Outcome::Passed), missed(), 1, 0),
@@ -374,7 +377,12 @@ mod tests {
             (missed(), missed(), 0, 2),
             (Err(RuleError::LostEarly), missed(), 0, 2),
             (Ok(Outcome::Passed), Err(RuleError::LostEarly), 0, 1),
-            (Ok(Outcome::Passed), Ok(Outcome::SuspectedBug(Harm::LossLate, String::new())), 0, 1),
+            (
+                Ok(Outcome::Passed),
+                Ok(Outcome::SuspectedBug(Problem::LossLate, String::new())),
+                0,
+                1,
+            ),
         ] {
             let results = vec![(rule("renewal-taken"), taken), (rule("renewal-silent"), silent)];
             let entries = judge_renewal(results);

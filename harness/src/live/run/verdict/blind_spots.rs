@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use super::FinishedRun;
 use crate::live::adapter::Ability;
-use crate::live::judge::{Finding, MIN_STALL, PIPE, Problem, SHORTEST, excused_by_stalls};
+use crate::live::finding::Finding;
+use crate::live::judge::{MIN_STALL, PIPE, SHORTEST, excused_by_stalls};
 use crate::live::plan::{Cue, Fault};
 use crate::live::record::{Acquire, Hold, Record};
-use crate::live::run::judged::Doubt;
+use crate::live::run::outcome::Doubt;
 use crate::live::scale::Scale;
 use crate::live::scenario::{Breaks, Focus};
 use crate::live::traffic::Keys;
@@ -25,7 +26,7 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt>
 
     // The remaining checks ask whether a run on real servers has overlooked a safety violation.
     // Skip them if the run was simulated, or has found such a violation.
-    let is_known_unsafe = findings.iter().any(|finding| finding.problem == Problem::Violated);
+    let is_known_unsafe = findings.iter().any(|finding| finding.problem.is_unsafe());
     if is_known_unsafe || run.context.is_simulated() {
         return None;
     }
@@ -51,7 +52,7 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt>
 fn excused_violation(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt> {
     for excused in excused_by_stalls(&run.scaled_record(), findings) {
         if run.is_broken_promise(&excused) && run.context.can_judge(&excused) {
-            return Some(Doubt::too_busy_to(&format!("rule out `{}`", excused.headline())));
+            return Some(Doubt::too_busy_to(&format!("rule out `{}`", excused.problem)));
         }
     }
     None

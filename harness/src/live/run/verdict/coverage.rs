@@ -9,11 +9,12 @@
 use std::time::Duration;
 
 use super::{FinishedRun, blind_spots};
-use crate::live::judge::{Judgement, PIPE, Problem};
+use crate::live::finding::{Finding, Problem};
+use crate::live::judge::{Counts, PIPE};
 use crate::live::plan::{Cue, Fault};
 use crate::live::record::{Content, FaultRecord, Record};
 use crate::live::run::context::Context;
-use crate::live::run::judged::{Doubt, DoubtKind};
+use crate::live::run::outcome::{Doubt, DoubtKind};
 use crate::live::run::skew::Skew;
 use crate::live::scenario::Focus;
 use crate::live::traffic::Keys;
@@ -24,16 +25,20 @@ use crate::plan::{FaultKind, Target};
 const MIN_GRANTS: usize = 6;
 
 /// Returns why the run is inconclusive, if it is. The most basic reason comes first.
-pub(super) fn find_doubt(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<Doubt> {
+pub(super) fn find_doubt(
+    run: &FinishedRun<'_>,
+    findings: &[Finding],
+    counts: Counts,
+) -> Option<Doubt> {
     let skew = run.context.skew.as_ref();
     skew.and_then(Skew::doubt)
         .or_else(|| failed_warm_up(run.context))
         .or_else(|| ineffective_fault(run))
-        .or_else(|| unexplained_client_failure(run.context, judgement))
+        .or_else(|| unexplained_client_failure(run.context, findings))
         .or_else(|| truncated_log(run.context))
         .or_else(|| untested_validity(run))
-        .or_else(|| too_few_grants(run, judgement))
-        .or_else(|| blind_spots::find(run, &judgement.findings))
+        .or_else(|| too_few_grants(run, findings, counts.grants))
+        .or_else(|| blind_spots::find(run, findings))
 }
 
 /// Checks that each client got a lock during the warm-up, on healthy nodes. If one did not, the run
@@ -151,14 +156,13 @@ fn has_lock_survived_pause(record: &Record, resumed_at: Duration) -> bool {
 
 /// Checks that no client stopped with a fatal error. A crash or a hang is left out here, because it
 /// is reported as a finding.
-fn unexplained_client_failure(context: &Context, judgement: &Judgement) -> Option<Doubt> {
+fn unexplained_client_failure(context: &Context, findings: &[Finding]) -> Option<Doubt> {
     for (client, output) in context.outputs.iter().enumerate() {
         let Some(error) = &output.fatal_error else { continue };
 
-        let has_hung = judgement
-            .findings
+        let has_hung = findings
             .iter()
-            .any(|finding| finding.problem == Problem::Hung && finding.client == Some(client));
+            .any(|finding| finding.problem == Problem::Hang && finding.client == Some(client));
         let is_explained = has_hung || output.crashed_at.is_some();
         if !is_explained {
             return Some(Doubt::other(format!("c{client} failed: {error}")));
@@ -191,9 +195,8 @@ fn untested_validity(run: &FinishedRun<'_>) -> Option<Doubt> {
 }
 
 /// Checks that the run had at least `MIN_GRANTS` grants, unless a hung client explains the lack.
-fn too_few_grants(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<Doubt> {
-    let grants = judgement.counts.grants;
-    let has_hung = judgement.findings.iter().any(|finding| finding.problem == Problem::Hung);
+fn too_few_grants(run: &FinishedRun<'_>, findings: &[Finding], grants: usize) -> Option<Doubt> {
+    let has_hung = findings.iter().any(|finding| finding.problem == Problem::Hang);
     if grants >= MIN_GRANTS || has_hung {
         return None;
     }

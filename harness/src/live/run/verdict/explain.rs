@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::{FinishedRun, own_deletion};
 use crate::check::Invariant;
-use crate::live::judge::{Blame, Cause, Finding, Found, PIPE, Problem};
+use crate::live::finding::{Blame, Cause, Finding, Problem};
+use crate::live::judge::PIPE;
 use crate::live::plan::Plan;
 use crate::live::record::{Hold, Record};
 use crate::live::scenario::{Breaks, Scenario};
@@ -32,40 +33,41 @@ const TRUSTS_WALL_CLOCK: &str = "The clients' clocks were wrong, so unless `calm
                                  PX, not PXAT or a deadline in the key";
 
 /// Adds the likely cause, the faults that had begun, the client's messages, and the suggested fix.
-pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
+pub(super) fn explain(finding: &mut Finding, run: &FinishedRun<'_>) {
     let FinishedRun { plan, record, context, .. } = run;
-    let Found { finding, blame, cause, hints, details, .. } = found;
 
     if let Some(deletion) = own_deletion::describe(finding, record, &context.traffic_events) {
-        hints.push(deletion);
+        finding.hints.push(deletion);
     } else if plan.has_skew() {
         // Blame the wall clock, and skip `likely_cause`: a key that has expired early because of a
         // faked clock looks as if a rival had deleted it.
-        cause.get_or_insert(Cause::WallClock);
-        hints.push(TRUSTS_WALL_CLOCK.to_owned());
+        finding.cause.get_or_insert(Cause::WallClock);
+        finding.hints.push(TRUSTS_WALL_CLOCK.to_owned());
     } else {
-        hints.extend(likely_cause(finding, run));
+        finding.hints.extend(likely_cause(finding, run));
     }
 
     // The record counts the nodes that the clients used, and the plan counts the nodes that they
     // were given.
     let has_ignored_nodes = record.nodes == 1 && plan.shape.nodes > 1;
     if has_ignored_nodes && finding.invariant == Invariant::Progress {
-        hints.push(ONE_SERVER.to_owned());
+        finding.hints.push(ONE_SERVER.to_owned());
     }
 
-    let faults = name_faults(finding, plan, record);
-    if !faults.is_empty() {
-        details.push(format!("Faults: {}", faults.join("; ")));
+    let mut rest = Vec::from_iter(quote_error(finding, &context.outputs));
+    rest.extend(quote_stderr(finding, record, &context.outputs));
+    if finding.blame == Blame::Warning {
+        rest.extend(remedy(run.scenario, finding).map(str::to_owned));
     }
 
     // If no fault had begun, the client's messages are the best clue, so add them to `hints`.
     // Otherwise they go into `details`, which a summary of many runs leaves out.
-    let rest = if faults.is_empty() { hints } else { details };
-    rest.extend(quote_error(finding, &context.outputs));
-    rest.extend(quote_stderr(finding, record, &context.outputs));
-    if *blame == Blame::Warning {
-        rest.extend(remedy(run.scenario, finding).map(str::to_owned));
+    let faults = name_faults(finding, plan, record);
+    if faults.is_empty() {
+        finding.hints.extend(rest);
+    } else {
+        finding.details.push(format!("Faults: {}", faults.join("; ")));
+        finding.details.extend(rest);
     }
 }
 
@@ -92,8 +94,8 @@ fn is_recent(at: Duration, finding: &Finding, record: &Record) -> bool {
     precedes(at, finding) && finding.at <= at + lease_with_extension
 }
 
-const fn is_about_safety(finding: &Finding) -> bool {
-    matches!(finding.problem, Problem::Violated | Problem::LateWrite)
+fn is_about_safety(finding: &Finding) -> bool {
+    finding.problem.is_unsafe() || finding.problem == Problem::LateWrite
 }
 
 /// Returns `true` if a finding is about this client, or about all clients.
@@ -177,14 +179,15 @@ fn is_link_of_other_client(target: Target, finding: &Finding) -> bool {
 
 /// Returns advice for a finding that no plain Redlock client can avoid. Such a finding arises when
 /// the scenario makes nodes lose their data or keys, or when a holder writes too late.
-const fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'static str> {
-    match (finding.problem, scenario.breaks) {
-        (Problem::Violated, Breaks::Memory) => Some("Only a restart guard prevents this"),
-        (Problem::Violated, Breaks::Keys) | (Problem::LateWrite, _) => {
-            Some("Only fencing tokens protect a resource from this")
-        }
-        _ => None,
+fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'static str> {
+    let is_unsafe = finding.problem.is_unsafe();
+    if is_unsafe && scenario.breaks == Breaks::Memory {
+        return Some("Only a restart guard prevents this");
     }
+
+    let has_lost_keys = is_unsafe && scenario.breaks == Breaks::Keys;
+    (has_lost_keys || finding.problem == Problem::LateWrite)
+        .then_some("Only fencing tokens protect a resource from this")
 }
 
 /// Returns a hint if an overstated validity explains `finding`: a client reported the whole ttl as

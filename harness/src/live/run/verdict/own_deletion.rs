@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use crate::check::Invariant;
 use crate::history::{Event, ReplyKind, RequestKind, What};
-use crate::live::judge::{Finding, PIPE};
+use crate::live::finding::Finding;
+use crate::live::judge::PIPE;
 use crate::live::record::{Acquire, Hold, Kept, Record};
 
 /// Returns a hint if `finding` was caused by a holder that deleted its own keys after a failed
@@ -157,7 +158,7 @@ mod tests {
     use super::*;
     use crate::history::{Process, TokenName};
     use crate::live::adapter::Hello;
-    use crate::live::judge::{Cause, Found, Harm};
+    use crate::live::finding::{Cause, Excuse, Problem};
     use crate::live::record::{Content, End, Extension, nanos};
     use crate::live::run::context::Context;
     use crate::live::scale::Scale;
@@ -235,7 +236,7 @@ mod tests {
         }
 
         /// Returns the findings about the lock of c0, in a run with faked wall clocks.
-        fn findings(&self) -> Vec<Found> {
+        fn findings(&self) -> Vec<Finding> {
             let scenario = Scenario::named("clock-skew").expect("it is in the table");
             let plan = scenario.plan(1, Sizes { nodes: 3, clients: 3, pace: Pace::Quick });
             let run = FinishedRun {
@@ -245,14 +246,14 @@ mod tests {
                 scale: Scale::ONE,
                 record: &self.record(),
                 context: &Context { traffic_events: self.traffic(), ..Context::default() },
-                hello: Hello { name: String::new(), abilities: Vec::new(), key: String::new() },
+                hello: Hello::new("", &[]),
                 elapsed: Duration::ZERO,
             };
             let mut findings = run.collect_findings();
             findings.retain(|it| {
                 matches!(
-                    (it.harm(), it.finding.client),
-                    (Harm::NoMajority, Some(0)) | (Harm::TwoHolders, _)
+                    (it.problem, it.client),
+                    (Problem::NoMajority, Some(0)) | (Problem::TwoHolders, _)
                 )
             });
             findings
@@ -315,7 +316,13 @@ mod tests {
         for (lost, is_named) in [(None, true), (Some(ms(299)), false)] {
             let case = Case { lost, ..GUILTY };
             for client in [0, 1] {
-                let write = Finding::new(Harm::LateWrite, ms(500), Some(client), String::new());
+                let write = Finding::new(
+                    Problem::LateWrite,
+                    Excuse::Never,
+                    ms(500),
+                    Some(client),
+                    String::new(),
+                );
                 let hint = describe(&write, &case.record(), &case.traffic());
                 assert_eq!(hint.is_some(), is_named, "c{client}, lost at {lost:?}");
             }

@@ -1,32 +1,33 @@
 //! The result of a run, and its verdict. `Subject` and the commands `live`, `scorecard` and `soak`
-//! only format that verdict, and the stable public `Run` is built from it.
+//! only format that verdict.
 
 use std::time::Duration;
 
-use super::Run;
 use crate::check::{Invariant, Violation};
 use crate::history::{Event, History};
 use crate::live::adapter::Hello;
-use crate::live::finding::{Blame, Finding, Found, Skipped};
-use crate::live::judge::{Counts, Judgement};
+use crate::live::finding::{Blame, Finding, Skipped};
+use crate::live::judge::Counts;
 use crate::live::plan::Plan;
 use crate::live::record::nanos;
 use crate::live::scale::Scale;
 use crate::report::{Case, Shape};
 
-/// A run that has been judged.
-#[doc(hidden)]
+/// The result of running a plan.
 #[derive(Debug)]
-pub struct Judged {
-    /// The plan as it was given, before its times were multiplied by `scale`.
+pub struct Run {
+    /// The plan as it was given. The run may have multiplied its times.
     pub plan: Plan,
-    pub scale: Scale,
-    pub hello: Hello,
+    pub(crate) scale: Scale,
+    pub(crate) hello: Hello,
+    /// How many grants, extensions, losses and writes the run had.
     pub counts: Counts,
     /// How many clock jumps really moved a server's `TIME`, instead of only shifting the ttls of
     /// its keys.
     pub real_jumps: usize,
-    pub findings: Vec<Found>,
+    /// All findings, including those for which the client is not to blame.
+    pub findings: Vec<Finding>,
+    /// How long the run took.
     pub elapsed: Duration,
     /// The longest stall. Zero if there was none, or if a client crashed, which no stall can
     /// explain.
@@ -40,9 +41,8 @@ pub struct Judged {
     pub(super) events: Vec<Event>,
 }
 
-#[doc(hidden)]
 #[derive(Debug)]
-pub enum Verdict<'a> {
+pub(crate) enum Verdict<'a> {
     Passed,
     /// The run has only warnings.
     Warned,
@@ -53,13 +53,12 @@ pub enum Verdict<'a> {
     Unknown(&'a str),
     /// The run has failed, with this finding and perhaps more. A failure counts even if the run has
     /// tested little else.
-    Failed(&'a Found),
+    Failed(&'a Finding),
 }
 
 /// Whether warnings fail a run.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rigor {
+pub(crate) enum Rigor {
     /// Only violations of the guarantees that the client declares fail a run.
     Declared,
     Strict,
@@ -104,13 +103,13 @@ impl Doubt {
     }
 }
 
-impl Judged {
+impl Run {
     /// Creates the result of a run that the client `name` could not even begin.
     pub(in crate::live) fn impossible(name: &str, plan: &Plan, scale: Scale, why: &str) -> Self {
         Self {
             plan: plan.clone(),
             scale,
-            hello: Hello { name: name.into(), abilities: Vec::new(), key: "{resource}".into() },
+            hello: Hello::new(name, &[]),
             counts: Counts::default(),
             real_jumps: 0,
             findings: Vec::new(),
@@ -124,8 +123,7 @@ impl Judged {
         }
     }
 
-    #[must_use]
-    pub fn verdict(&self, rigor: Rigor) -> Verdict<'_> {
+    pub(crate) fn verdict(&self, rigor: Rigor) -> Verdict<'_> {
         if let Some(failure) = self.failures(rigor).first() {
             Verdict::Failed(failure)
         } else if let Some(why) = self.unknown() {
@@ -139,26 +137,28 @@ impl Judged {
         }
     }
 
-    /// Returns the findings that fail the run. Of several findings with the same `Harm`, only the
+    /// Returns the findings that fail the run. Of several findings with the same `Problem`, only the
     /// first is included.
-    #[must_use]
-    pub fn failures(&self, rigor: Rigor) -> Vec<&Found> {
+    pub(crate) fn failures(&self, rigor: Rigor) -> Vec<&Finding> {
         let warnings = self.warnings().filter(|_| rigor == Rigor::Strict);
 
-        let mut failures: Vec<&Found> = Vec::new();
+        let mut failures: Vec<&Finding> = Vec::new();
         for found in self.violations().chain(warnings) {
-            if failures.iter().all(|earlier| earlier.harm() != found.harm()) {
+            if failures.iter().all(|earlier| earlier.problem != found.problem) {
                 failures.push(found);
             }
         }
         failures
     }
 
-    pub fn violations(&self) -> impl Iterator<Item = &Found> {
+    /// Returns the findings that the client claims to prevent.
+    pub fn violations(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|found| found.blame == Blame::Violation)
     }
 
-    pub fn warnings(&self) -> impl Iterator<Item = &Found> {
+    /// Returns the findings that the client does not claim to prevent, or that a correct client
+    /// could cause too.
+    pub fn warnings(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|found| found.blame == Blame::Warning)
     }
 
@@ -177,8 +177,7 @@ impl Judged {
     }
 
     /// Returns the checks that the run could not make.
-    #[must_use]
-    pub fn skipped(&self) -> Vec<Skipped> {
+    pub(crate) fn skipped(&self) -> Vec<Skipped> {
         if let Verdict::Untested(whole_run) = self.verdict(Rigor::Declared) {
             return vec![whole_run];
         }
@@ -190,7 +189,7 @@ impl Judged {
     pub fn case(&self, replay: String) -> Case {
         let main = main_finding(self.violations()).or_else(|| main_finding(self.warnings()));
         // End the timeline one ttl after the finding. Later events do not help to explain it.
-        let timeline_end = main.map(|found| found.finding.at + self.scale.plan(&self.plan).ttl());
+        let timeline_end = main.map(|found| found.at + self.scale.plan(&self.plan).ttl());
 
         let mut remarks = Vec::new();
         if let Verdict::Unknown(why) = self.verdict(Rigor::Strict) {
@@ -207,9 +206,9 @@ impl Judged {
             plan: Some(self.plan.to_json_pretty()),
             history: history(self.events.clone(), timeline_end),
             violation: main.map(|found| Violation {
-                invariant: found.finding.invariant,
-                time: nanos(found.finding.at),
-                client: found.finding.client,
+                invariant: found.invariant,
+                time: nanos(found.at),
+                client: found.client,
                 story: found.story(),
             }),
             proven: (!remarks.is_empty()).then(|| remarks.join("\n")),
@@ -217,27 +216,12 @@ impl Judged {
             ..Case::default()
         }
     }
-
-    #[must_use]
-    pub fn into_run(self) -> Run {
-        let explained = |found: &Found| Finding { story: found.story(), ..found.finding };
-        let findings = self.findings.iter().map(|found| found.finding.clone()).collect();
-        Run {
-            judgement: Judgement { findings, counts: self.counts },
-            violations: self.violations().map(explained).collect(),
-            warnings: self.warnings().map(explained).collect(),
-            unknown: self.unknown().map(str::to_owned),
-            case: self.case(String::new()),
-            plan: self.plan,
-            hello: self.hello,
-        }
-    }
 }
 
 /// Selects the finding that the report illustrates. If a lost key has led to two holders, both are
 /// findings. Prefers the finding of two holders, because its timeline is easier to read.
-fn main_finding<'a>(findings: impl Iterator<Item = &'a Found>) -> Option<&'a Found> {
-    findings.min_by_key(|found| found.finding.invariant != Invariant::Mutex)
+fn main_finding<'a>(findings: impl Iterator<Item = &'a Finding>) -> Option<&'a Finding> {
+    findings.min_by_key(|found| found.invariant != Invariant::Mutex)
 }
 
 /// Sorts `events` into a history, and leaves out those after `until`.
