@@ -18,7 +18,7 @@ pub use crate::live::{
     node::{ask::ask, clock::clock_environment, launch::launch},
     observe::{Guard, Seen, Watch},
     pace::PATIENCE,
-    record::{Acquire, Content, Demand, End, Extension, Hold, Kept, Record},
+    record::{Acquire, Content, Demand, End, Extension, Hold, KeyState, Record},
     run::execute::{Setup, run, simulate},
     scale::Scale,
     scenario::{Breaks, SCENARIOS, Scenario, Sizes},

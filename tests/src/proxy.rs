@@ -110,14 +110,14 @@ impl Rule {
     /// it is held.
     #[must_use]
     pub fn struck(&self) -> usize {
-        self.0.struck()
+        self.0.hits()
     }
 
     /// Returns the number of hit commands that the server has replied to, whether or not the client
     /// received the reply.
     #[must_use]
     pub fn answered(&self) -> usize {
-        self.0.answered()
+        self.0.replied()
     }
 
     /// Waits until the fault has hit `n` commands in total.
@@ -126,7 +126,7 @@ impl Rule {
     ///
     /// If that takes longer than [`PATIENCE`](redlatch_harness::internal::PATIENCE).
     pub async fn wait_struck(&self, n: usize) {
-        self.0.wait_struck(n).await.unwrap_or_else(|error| panic!("{error}"));
+        self.0.wait_hits(n).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Waits until the server has replied to `n` of the hit commands, and so has certainly executed
@@ -136,7 +136,7 @@ impl Rule {
     ///
     /// If that takes longer than [`PATIENCE`](redlatch_harness::internal::PATIENCE).
     pub async fn wait_answered(&self, n: usize) {
-        self.0.wait_answered(n).await.unwrap_or_else(|error| panic!("{error}"));
+        self.0.wait_replied(n).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Ends the rule: it matches no more commands, and forwards those that it held.

@@ -150,8 +150,8 @@ pub(crate) enum Blame {
 /// How long a stall of the machine must be to explain a finding. The variants are ordered from the
 /// shortest stall to the longest.
 ///
-/// The variant depends on the evidence for the finding, not on its `Problem`. For example, a stall can
-/// explain why a key still exists, but not why a server reports too long a ttl for it.
+/// The variant depends on the evidence for the finding, not on its `Problem`. For example, a stall
+/// can explain why a key still exists, but not why a server reports too long a ttl for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Excuse {
     /// A short stall can explain the finding: a call has failed, perhaps by timing out, or

@@ -175,7 +175,7 @@ pub(super) async fn inject_all(context: &Arc<FaultContext>) -> Vec<FaultRecord> 
     let mut records = Vec::new();
     for task in tasks {
         records.push(task.await.unwrap_or_else(|panic| FaultRecord {
-            trouble: Some(panic.to_string()),
+            error: Some(panic.to_string()),
             ..FaultRecord::default()
         }));
     }
@@ -213,7 +213,7 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
         // The fault was injected, but had no visible effect.
         Ok(evidence) if evidence.is_empty() => {}
         Ok(evidence) => record.evidence = Some(evidence.join(", ")),
-        Err(error) => record.trouble = Some(error.to_string()),
+        Err(error) => record.error = Some(error.to_string()),
     }
     record
 }

@@ -27,7 +27,7 @@ use tokio::time;
 use super::PATIENCE as CONNECT_TIMEOUT;
 use super::host::Host;
 use super::node::Node;
-use super::proxy::{Answer, reply};
+use super::proxy::{Reply, reply};
 use crate::frames::Frames;
 
 /// How much two readings of the same expiry may differ, since Redis counts whole milliseconds.
@@ -318,7 +318,7 @@ impl Poller {
         frames: &mut Frames<OwnedReadHalf>,
         writer: &mut OwnedWriteHalf,
         command: &[u8],
-    ) -> io::Result<(Duration, Answer)> {
+    ) -> io::Result<(Duration, Reply)> {
         let sent_at = self.origin.elapsed();
         writer.write_all(command).await?;
 
@@ -335,7 +335,7 @@ impl Poller {
     }
 
     /// Records the reply to the poll that was sent at `sent_at`.
-    fn record_reply(&mut self, sent_at: Duration, reply: Answer) -> io::Result<()> {
+    fn record_reply(&mut self, sent_at: Duration, reply: Reply) -> io::Result<()> {
         let reply = PollReply::parse(reply, self.guard)?;
         self.record_poll_time(sent_at);
 
@@ -414,8 +414,8 @@ struct PollReply {
 }
 
 impl PollReply {
-    fn parse(reply: Answer, guard: Guard) -> io::Result<Self> {
-        let [Answer::Array(keys), Answer::Integer(has_marker), Answer::Integer(is_quarantined)] =
+    fn parse(reply: Reply, guard: Guard) -> io::Result<Self> {
+        let [Reply::Array(keys), Reply::Integer(has_marker), Reply::Integer(is_quarantined)] =
             into_array(reply)?
         else {
             return Err(unexpected_reply());
@@ -428,24 +428,24 @@ impl PollReply {
 }
 
 /// Parses the value and the `PTTL` of one key.
-fn parse_key_state(reply: Answer, may_vote: bool) -> io::Result<Seen> {
+fn parse_key_state(reply: Reply, may_vote: bool) -> io::Result<Seen> {
     match into_array(reply)? {
         // The restart guard keeps this node from granting any lock, so ignore the key's value. It
         // could be misleading: on a former replica, it may still be an earlier owner's token.
-        [_, Answer::Integer(_)] if !may_vote => Ok(Seen::Withheld),
-        [Answer::Text(value), Answer::Integer(pttl)] => {
+        [_, Reply::Integer(_)] if !may_vote => Ok(Seen::Withheld),
+        [Reply::Text(value), Reply::Integer(pttl)] => {
             // `PTTL` is negative for a key that never expires.
             let remaining = u64::try_from(pttl).ok().map(Duration::from_millis);
             Ok(Seen::Value { value, remaining })
         }
-        [Answer::Nil, Answer::Integer(_)] => Ok(Seen::Nobody),
+        [Reply::Nil, Reply::Integer(_)] => Ok(Seen::Nobody),
         _ => Err(unexpected_reply()),
     }
 }
 
 /// Unpacks a reply that has to be an array of `N` elements.
-fn into_array<const N: usize>(reply: Answer) -> io::Result<[Answer; N]> {
-    let Answer::Array(elements) = reply else { return Err(unexpected_reply()) };
+fn into_array<const N: usize>(reply: Reply) -> io::Result<[Reply; N]> {
+    let Reply::Array(elements) = reply else { return Err(unexpected_reply()) };
     elements.try_into().map_err(|_| unexpected_reply())
 }
 

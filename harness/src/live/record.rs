@@ -1,18 +1,18 @@
 //! The record of a run, for [`judge`](super::judge).
 //!
 //! A record says what the clients did (`Acquire`, and `Hold` if they got the lock), what the nodes
-//! stored meanwhile (`Kept`), and when the faults were active (`FaultRecord`). Runs on real servers
-//! and in the simulator produce the same kind of record, so one judge serves both.
+//! stored meanwhile (`KeyState`), and when the faults were active (`FaultRecord`). Runs on real
+//! servers and in the simulator produce the same kind of record, so one judge serves both.
 //!
 //! All times are measured on one clock, from the start of the run, which is called its *origin*.
 //! The times of one lock usually come in this order:
 //!
 //! | field | event |
 //! | --- | --- |
-//! | `Acquire::asked` | the client starts to acquire the lock |
-//! | `Hold::knew` | a majority of nodes has replied |
+//! | `Acquire::requested_at` | the client starts to acquire the lock |
+//! | `Hold::majority_at` | a majority of nodes has replied |
 //! | `Hold::at` | the harness reads the client's report of the grant |
-//! | `Hold::given_up` | the client starts to release the lock |
+//! | `Hold::release_requested_at` | the client starts to release the lock |
 //! | `Hold::released` | the release has returned |
 //! | `Hold::until` | the lock would have expired |
 
@@ -33,10 +33,10 @@ pub struct Record {
     /// The time to live of a lock.
     pub ttl: Duration,
     /// The maximum lifetime of a key. It exceeds the ttl if a node's clock is slow.
-    pub max_keep: Duration,
+    pub max_key_lifetime: Duration,
     /// The interval in which a healthy majority had to grant locks. `None` if no grants were
     /// required.
-    pub goes_on: Option<Range<Duration>>,
+    pub progress_window: Option<Range<Duration>>,
     /// The interval in which no client could reach a majority. `None` if there was no outage.
     pub outage: Option<Range<Duration>>,
     /// The abilities that the client claims beyond acquire and release.
@@ -44,7 +44,7 @@ pub struct Record {
     /// All acquires, ordered by client and then by start time.
     pub acquires: Vec<Acquire>,
     /// The intervals in which the state of a key is certain. Outside them, it is unknown.
-    pub kept: Vec<Kept>,
+    pub kept: Vec<KeyState>,
     /// The nodes on which a deleted key may reappear, because they restore old data or run a
     /// delayed command.
     pub restored: Vec<usize>,
@@ -85,12 +85,12 @@ impl Record {
 
     /// Returns the interval in which a healthy majority had to grant locks, if there is one.
     pub(super) const fn progress_window(&self) -> Option<&Range<Duration>> {
-        self.goes_on.as_ref()
+        self.progress_window.as_ref()
     }
 
     /// Drops the requirement that locks are granted during the faults.
     pub(super) const fn waive_progress(&mut self) {
-        self.goes_on = None;
+        self.progress_window = None;
     }
 
     /// Returns when the last fault ended, or zero if there was none.
@@ -107,12 +107,12 @@ impl Record {
     }
 
     /// Returns the observed states of all keys on `node`.
-    pub(super) fn key_states(&self, node: usize) -> impl Iterator<Item = &Kept> + Clone {
+    pub(super) fn key_states(&self, node: usize) -> impl Iterator<Item = &KeyState> + Clone {
         self.kept.iter().filter(move |state| state.node == node)
     }
 
     /// Counts the nodes on which some observed state of a key satisfies `predicate`.
-    pub(super) fn count_nodes_with(&self, predicate: impl Fn(&Kept) -> bool) -> usize {
+    pub(super) fn count_nodes_with(&self, predicate: impl Fn(&KeyState) -> bool) -> usize {
         (0..self.nodes).filter(|node| self.key_states(*node).any(&predicate)).count()
     }
 
@@ -132,7 +132,7 @@ pub struct Acquire {
     /// The resource.
     pub resource: usize,
     /// When the acquire started.
-    pub asked: Duration,
+    pub requested_at: Duration,
     /// The outcome.
     pub end: End,
 }
@@ -175,7 +175,7 @@ pub struct Hold {
     /// The end of the validity that the client reported with the grant, counted from `at`.
     pub until: Duration,
     /// When a majority had replied, if known. The client cannot have reported the grant earlier.
-    pub knew: Option<Duration>,
+    pub majority_at: Option<Duration>,
     /// The lock's fencing token, if any.
     pub fence: Option<u64>,
     /// The extensions that were requested.
@@ -183,7 +183,7 @@ pub struct Hold {
     /// When the client reported the lock as lost. `None` if it never did.
     pub lost: Option<Duration>,
     /// When the release started, if it did. From then on, the client does not rely on the lock.
-    pub given_up: Option<Duration>,
+    pub release_requested_at: Option<Duration>,
     /// When the release ended, and whether the client reported success.
     pub released: Option<(Duration, bool)>,
     /// An operation that did not end by its deadline: its name and the deadline.
@@ -200,7 +200,7 @@ impl Hold {
 
     /// Returns when the lock expired or its release started, whichever came first.
     pub(super) fn held_until(&self) -> Duration {
-        self.max_until().min(self.given_up.unwrap_or(Duration::MAX))
+        self.max_until().min(self.release_requested_at.unwrap_or(Duration::MAX))
     }
 }
 
@@ -208,13 +208,13 @@ impl Hold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extension {
     /// When the extension started.
-    pub asked: Duration,
+    pub requested_at: Duration,
     /// When the harness read the client's report of the result.
     pub at: Duration,
     /// The new end of the validity. `None` if the extension failed.
     pub until: Option<Duration>,
-    /// When a majority had replied, if known. See [`Hold::knew`].
-    pub knew: Option<Duration>,
+    /// When a majority had replied, if known. See [`Hold::majority_at`].
+    pub majority_at: Option<Duration>,
 }
 
 impl Extension {
@@ -225,7 +225,7 @@ impl Extension {
 
 /// An interval in which the lock key of one resource on one node certainly had the same content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct KeyState {
     /// The node.
     pub node: usize,
     /// The resource.
@@ -236,7 +236,7 @@ pub struct Kept {
     pub content: Content,
 }
 
-impl Kept {
+impl KeyState {
     /// Whether this acquire has set the key, as opposed to another client or an earlier acquire.
     pub(super) const fn is_key_of(&self, owner: &Acquire) -> bool {
         let Content::Key { client, acquire, .. } = self.content else { return false };
@@ -279,7 +279,7 @@ pub struct FaultRecord {
     /// A description of the fault's effect. `None` if no effect was observed.
     pub evidence: Option<String>,
     /// The error, if injecting the fault failed.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
 }
 
 /// One of the final acquires of a run. It must be granted by its deadline, because all faults have
@@ -291,7 +291,7 @@ pub struct Demand {
     /// The resource.
     pub resource: usize,
     /// When the client started to acquire the lock.
-    pub asked: Duration,
+    pub requested_at: Duration,
     /// The deadline for the grant.
     pub due: Duration,
     /// When the lock was granted. `None` if it never was.

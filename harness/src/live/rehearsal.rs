@@ -333,7 +333,7 @@ impl Faults {
             return Err(RunError::Plan("the thread that injects the faults has panicked".into()));
         };
 
-        match ended.records.iter().find_map(|record| record.trouble.clone()) {
+        match ended.records.iter().find_map(|record| record.error.clone()) {
             Some(problem) => Err(RunError::Plan(problem)),
             None => Ok(ended),
         }

@@ -143,7 +143,7 @@ impl Cell {
     }
 
     /// Returns the confirmed failures.
-    pub fn told(&self) -> impl Iterator<Item = &Tally> {
+    pub fn failures(&self) -> impl Iterator<Item = &Tally> {
         self.confirmed_findings().filter(|finding| !finding.is_remark)
     }
 

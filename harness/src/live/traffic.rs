@@ -129,7 +129,7 @@ fn failover_time(plan: &Plan, records: &[FaultRecord]) -> Option<Duration> {
 mod tests {
     use super::*;
     use crate::live::observe::Seen;
-    use crate::live::record::{Content, End, Kept};
+    use crate::live::record::{Content, End, KeyState};
     use crate::live::scenario::{Pace, Scenario, Sizes};
 
     #[test]
@@ -138,12 +138,12 @@ mod tests {
         let keys = ["k".to_owned()];
         let sizes = Sizes { nodes: 1, clients: 2, pace: Pace::Quick };
         let plan = Scenario::named("calm").expect("it is in the table").plan(1, sizes);
-        let acquires = [(1, ms(10)), (2, ms(50))].map(|(number, asked)| Acquire {
+        let acquires = [(1, ms(10)), (2, ms(50))].map(|(number, requested_at)| Acquire {
             client: 0,
             number,
             resource: 0,
-            asked,
-            end: End::Hung(asked),
+            requested_at,
+            end: End::Hung(requested_at),
         });
         let owners = |second: &str| {
             let commands = [(11, "SET k the-first"), (51, second), (52, "SET k the-first")];
@@ -172,6 +172,6 @@ mod tests {
         let kept = Traffic::new(&plan, &keys, (&seen, &poll_times), &log, &[], &faults)
             .certain_intervals();
         let during = ms(13)..ms(99);
-        assert_eq!(kept, [Kept { node: 0, resource: 0, during, content: Content::Free }]);
+        assert_eq!(kept, [KeyState { node: 0, resource: 0, during, content: Content::Free }]);
     }
 }

@@ -163,9 +163,13 @@ fn a_model_is_explored_by_its_name() {
     assert!(text.contains("no model has such a name"), "{text}");
     let output = run(folder.path(), "model --only N4");
     assert_eq!(output.status.code(), Some(0), "{}{}", self::text(&output), error(&output));
-    let given_up = run(folder.path(), "model --only N4 --max-states 5");
-    assert_eq!(given_up.status.code(), Some(2));
-    assert!(self::text(&given_up).contains("given up after"), "{}", self::text(&given_up));
+    let release_requested_at = run(folder.path(), "model --only N4 --max-states 5");
+    assert_eq!(release_requested_at.status.code(), Some(2));
+    assert!(
+        self::text(&release_requested_at).contains("given up after"),
+        "{}",
+        self::text(&release_requested_at)
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use redlatch_harness::check::Invariant;
 use redlatch_harness::history::{Event, Process, What};
 use redlatch_harness::internal::{
-    Acquire, Content, Demand, End, Extension, Hold, Kept, Record, Scenario, judge,
+    Acquire, Content, Demand, End, Extension, Hold, KeyState, Record, Scenario, judge,
 };
 use redlatch_harness::live::adapter::{Ability, FailureKind as Why};
 use redlatch_harness::live::rehearsal::FaultRecord;
@@ -30,7 +30,7 @@ fn calm() -> Record {
         nodes: 3,
         clients: 2,
         ttl: ms(400),
-        max_keep: ms(400),
+        max_key_lifetime: ms(400),
         caps: CAPS.to_vec(),
         ended: ms(10_000),
         ..Record::default()
@@ -46,11 +46,11 @@ fn granted(client: usize, at: u64, until: u64, over: u64) -> Acquire {
     let hold = Hold {
         at: ms(at),
         until: ms(until),
-        given_up: Some(ms(over)),
+        release_requested_at: Some(ms(over)),
         released: Some((ms(over + 1), true)),
         ..Hold::default()
     };
-    Acquire { client, number: 1, resource: 0, asked: ms(at - 5), end: End::Granted(hold) }
+    Acquire { client, number: 1, resource: 0, requested_at: ms(at - 5), end: End::Granted(hold) }
 }
 
 fn with(mut acquire: Acquire, change: impl FnOnce(&mut Hold)) -> Acquire {
@@ -60,13 +60,13 @@ fn with(mut acquire: Acquire, change: impl FnOnce(&mut Hold)) -> Acquire {
     acquire
 }
 
-fn refused(client: usize, asked: u64, at: u64, why: Why) -> Acquire {
+fn refused(client: usize, requested_at: u64, at: u64, why: Why) -> Acquire {
     let end = End::Rejected { at: ms(at), kind: why, text: "no".to_owned() };
-    Acquire { client, number: 1, resource: 0, asked: ms(asked), end }
+    Acquire { client, number: 1, resource: 0, requested_at: ms(requested_at), end }
 }
 
-fn kept(node: usize, from: u64, to: u64, content: Content) -> Kept {
-    Kept { node, resource: 0, during: span(from, to), content }
+fn kept(node: usize, from: u64, to: u64, content: Content) -> KeyState {
+    KeyState { node, resource: 0, during: span(from, to), content }
 }
 
 /// Returns the key of the client's acquire, whose last command ran at `last`.
@@ -108,7 +108,8 @@ fn who_relies_on_a_lock_that_too_few_nodes_keep_has_no_witness() {
 #[test]
 fn to_report_the_end_of_a_lease_does_not_excuse_that_it_was_too_long() {
     for (lost, is_found) in [(481, true), (476, false)] {
-        let report = |hold: &mut Hold| (hold.knew, hold.lost) = (Some(hold.at), Some(ms(lost)));
+        let report =
+            |hold: &mut Hold| (hold.majority_at, hold.lost) = (Some(hold.at), Some(ms(lost)));
         let mut record = record_of(vec![with(granted(0, 100, 480, 490), report)]);
         record.kept = vec![kept(0, 470, 500, Content::Free), kept(1, 470, 500, Content::Free)];
         assert_eq!(
@@ -123,7 +124,7 @@ fn to_report_the_end_of_a_lease_does_not_excuse_that_it_was_too_long() {
 fn to_wait_for_a_holder_is_no_lack_of_progress() {
     for (released, is_found) in [(150, true), (450, false)] {
         let acquires = vec![granted(0, 100, 480, released), refused(1, 200, 690, Why::Contended)];
-        let record = Record { acquires, goes_on: Some(span(120, 700)), ..calm() };
+        let record = Record { acquires, progress_window: Some(span(120, 700)), ..calm() };
         assert_eq!(found(&record) == [(Invariant::Progress, Problem::NoLock)], is_found);
     }
 }
@@ -134,11 +135,12 @@ fn a_majority_that_grants_locks_has_to_extend_them_too() {
     let with_extensions = |holds: &[(u64, u64, bool)]| {
         let acquire = |&(at, ended, is_extended): &(u64, u64, bool)| {
             let until = is_extended.then(|| ms(at + 390));
-            let extension = Extension { asked: ms(at + 10), at: ms(ended), until, knew: None };
+            let extension =
+                Extension { requested_at: ms(at + 10), at: ms(ended), until, majority_at: None };
             with(granted(0, at, at + 380, ended + 5), |hold| hold.extensions = vec![extension])
         };
         let acquires = holds.iter().map(acquire).collect();
-        found(&Record { acquires, goes_on: Some(span(150, 900)), ..calm() })
+        found(&Record { acquires, progress_window: Some(span(150, 900)), ..calm() })
     };
     let (first, second, third) = ((200, 220, false), (300, 320, false), (400, 420, false));
 
@@ -210,7 +212,8 @@ fn a_line_may_have_been_waiting_in_a_pipe() {
 #[test]
 fn whoever_stood_still_while_it_answered_believes_for_less_long() {
     let first = with(granted(0, 100, 480, 900), |hold| hold.lost = Some(ms(500)));
-    let mut record = record_of(vec![Acquire { asked: ms(10), ..first }, granted(1, 300, 880, 800)]);
+    let mut record =
+        record_of(vec![Acquire { requested_at: ms(10), ..first }, granted(1, 300, 880, 800)]);
     assert_eq!(found(&record), [(Invariant::Mutex, Problem::TwoHolders)]);
     record.stalls = vec![span(20, 98), span(50, 98)];
     assert_eq!(found(&record).len(), 1, "126 ms do not matter");
@@ -220,9 +223,9 @@ fn whoever_stood_still_while_it_answered_believes_for_less_long() {
 
 #[test]
 fn a_claim_counts_from_when_a_majority_had_answered() {
-    let knew_at = |knew| {
+    let knew_at = |majority_at| {
         let first = with(granted(0, 100, 480, 900), |hold| {
-            hold.knew = knew;
+            hold.majority_at = majority_at;
             hold.lost = Some(ms(500));
         });
         found(&record_of(vec![first, granted(1, 440, 880, 800)]))
@@ -233,10 +236,10 @@ fn a_claim_counts_from_when_a_majority_had_answered() {
 
 #[test]
 fn a_fence_is_granted_once_and_grows() {
-    let fences = |first, second, asked| {
+    let fences = |first, second, requested_at| {
         let first = with(granted(0, 100, 480, 200), |hold| hold.fence = Some(first));
         let second = with(granted(1, 300, 680, 400), |hold| hold.fence = Some(second));
-        found(&record_of(vec![first, Acquire { asked: ms(asked), ..second }]))
+        found(&record_of(vec![first, Acquire { requested_at: ms(requested_at), ..second }]))
     };
     assert_eq!(fences(7, 7, 290), [(Invariant::FenceUnique, Problem::FenceOrder)]);
     assert_eq!(fences(7, 6, 290), [(Invariant::FenceOrder, Problem::FenceOrder)]);
@@ -273,7 +276,8 @@ fn what_has_ended_cannot_be_extended() {
     let extended_at = |at| {
         found(&record_of(vec![with(granted(0, 100, 480, 900), |hold| {
             let until = Some(ms(at + 380));
-            hold.extensions = vec![Extension { asked: ms(at - 1), at: ms(at), until, knew: None }];
+            hold.extensions =
+                vec![Extension { requested_at: ms(at - 1), at: ms(at), until, majority_at: None }];
             hold.lost = Some(ms(at + 400));
         })]))
     };
@@ -284,7 +288,8 @@ fn what_has_ended_cannot_be_extended() {
 #[test]
 fn an_extension_that_has_taken_the_whole_ttl_must_fail() {
     let ended_with = |until| {
-        let extension = Extension { asked: ms(150), at: ms(800), until, knew: Some(ms(799)) };
+        let extension =
+            Extension { requested_at: ms(150), at: ms(800), until, majority_at: Some(ms(799)) };
         let acquire = with(granted(0, 100, 480, 810), |hold| hold.extensions = vec![extension]);
         found(&Record { acquires: vec![acquire], caps: Vec::new(), ..calm() })
     };
@@ -294,7 +299,8 @@ fn an_extension_that_has_taken_the_whole_ttl_must_fail() {
 
 #[test]
 fn an_extension_is_not_late_while_the_keys_are_there() {
-    let extension = Extension { asked: ms(150), at: ms(160), until: Some(ms(540)), knew: None };
+    let extension =
+        Extension { requested_at: ms(150), at: ms(160), until: Some(ms(540)), majority_at: None };
     let acquire = with(granted(0, 100, 108, 200), |hold| hold.extensions = vec![extension]);
     let mut record = Record { acquires: vec![acquire], ..calm() };
     record.kept = vec![kept(0, 99, 150, key(0, 0)), kept(1, 99, 130, key(0, 0))];
@@ -305,9 +311,9 @@ fn an_extension_is_not_late_while_the_keys_are_there() {
 
 #[test]
 fn an_extension_is_not_late_because_its_report_is() {
-    let reported_late = |knew: Option<u64>, stalls| {
-        let (until, knew) = (Some(ms(980)), knew.map(ms));
-        let extension = Extension { asked: ms(300), at: ms(600), until, knew };
+    let reported_late = |majority_at: Option<u64>, stalls| {
+        let (until, majority_at) = (Some(ms(980)), majority_at.map(ms));
+        let extension = Extension { requested_at: ms(300), at: ms(600), until, majority_at };
         let acquire = with(granted(0, 100, 480, 650), |hold| hold.extensions = vec![extension]);
         found(&Record { acquires: vec![acquire], stalls, ..calm() })
     };
@@ -324,7 +330,7 @@ fn an_operation_that_does_not_end_hangs() {
         client: 0,
         number: 1,
         resource: 0,
-        asked: ms(100),
+        requested_at: ms(100),
         end: End::Hung(ms(3_000)),
     }]);
     assert_eq!(found(&record), [(Invariant::Termination, Problem::Hang)]);
@@ -402,7 +408,7 @@ fn the_key_of_a_client_that_died_may_stay_for_a_ttl() {
             client: 0,
             number: 1,
             resource: 0,
-            asked: ms(100),
+            requested_at: ms(100),
             end: End::Killed(ms(200)),
         }]);
         record.events = vec![event(200, Process::Client(0), What::Crashed)];
@@ -442,7 +448,7 @@ fn a_free_lock_is_granted() {
         record.demands = vec![Demand {
             client: 0,
             resource: 0,
-            asked: ms(1_000),
+            requested_at: ms(1_000),
             due: ms(3_000),
             granted,
             last: "no".to_owned(),
@@ -457,14 +463,14 @@ fn a_free_lock_is_granted() {
 #[test]
 fn locks_are_granted_as_long_as_a_majority_is_well() {
     let mut record = record_of(vec![refused(0, 110, 400, Why::Unavailable)]);
-    record.goes_on = Some(span(100, 700));
+    record.progress_window = Some(span(100, 700));
     assert_eq!(found(&record), [(Invariant::Progress, Problem::NoLock)]);
     record.stalls = vec![span(200, 250)];
     assert_eq!(found(&record), NOTHING, "the machine was busy");
     record.stalls.clear();
     record.acquires.push(granted(1, 300, 680, 400));
     assert_eq!(found(&record), NOTHING);
-    record.acquires = vec![Acquire { asked: ms(90), ..granted(0, 750, 1_130, 800) }];
+    record.acquires = vec![Acquire { requested_at: ms(90), ..granted(0, 750, 1_130, 800) }];
     assert_eq!(
         found(&record),
         [(Invariant::Progress, Problem::NoLock)],
@@ -523,10 +529,10 @@ fn a_repaired_node_makes_a_loss_false_only_after_it_has_accepted_an_extension() 
     let false_loss = [(Invariant::NoFalseLoss, Problem::FalseLoss)];
     for (extended_at, expected) in [(&[200][..], &NOTHING[..]), (&[200, 250], &false_loss)] {
         let extension = |&at: &u64| Extension {
-            asked: ms(at),
+            requested_at: ms(at),
             at: ms(at + 2),
             until: Some(ms(at + 380)),
-            knew: None,
+            majority_at: None,
         };
         let mut record = record_of(vec![with(granted(0, 100, 480, 310), |hold| {
             hold.extensions = extended_at.iter().map(extension).collect();
@@ -550,7 +556,8 @@ fn a_repair_is_legal_but_the_revival_of_an_expired_lock_is_not() {
     let revival = [(Invariant::Api, Problem::ExpiredGrant)];
     for (at, emptied, expected) in [(300, 1, &NOTHING[..]), (600, 2, &revival)] {
         let until = Some(ms(at + 380));
-        let extension = Extension { asked: ms(at), at: ms(at + 2), until, knew: None };
+        let extension =
+            Extension { requested_at: ms(at), at: ms(at + 2), until, majority_at: None };
         let extend = |hold: &mut Hold| hold.extensions = vec![extension];
         let mut record = record_of(vec![with(granted(0, 100, 480, 650), extend)]);
 

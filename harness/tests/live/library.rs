@@ -196,7 +196,7 @@ fn the_scorecard_shows_two_holders_of_a_client_that_passes_and_its_json_keeps_th
         cell.add_remark("two holders", "the keys were evicted");
     }
     assert_eq!(cell.text(), "❌ two holders; late write rejected");
-    assert_eq!(cell.told().count(), 0);
+    assert_eq!(cell.failures().count(), 0);
 
     let column = Column { cells: vec![cell], ..Column::default() };
     let card = Scorecard { clients: vec![column], ..Scorecard::default() };

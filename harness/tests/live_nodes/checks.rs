@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use redlatch_harness::internal::{Guard, Network, PATIENCE, Seen, Watch};
 use redlatch_harness::live::node::{Ability, Eviction, Fsync, Keep, Node};
-use redlatch_harness::live::proxy::{Answer, Fault, Link, Match, Then};
+use redlatch_harness::live::proxy::{Fault, Link, Match, Reply, Then};
 use redlatch_harness::plan::Direction;
 
 use crate::eventually;
@@ -354,8 +354,8 @@ pub(crate) fn network(nodes: &[Arc<dyn Node>]) {
     let free = log.commands.iter().find(|it| it.command.is("SET") && it.client == 1);
     let free = free.expect("the one that passed it");
     assert!(zombie.seen < free.seen && free.at < zombie.at, "{zombie:?} {free:?}");
-    assert_eq!(free.answer, Some(Answer::Status("OK".to_owned())));
-    assert!(free.at <= free.answered && free.answered <= free.delivered);
+    assert_eq!(free.reply, Some(Reply::Status("OK".to_owned())));
+    assert!(free.at <= free.replied_at && free.replied_at <= free.delivered);
     let shown = format!("{log:?} {network:?} {:?}", network.link(0, 0));
     assert!(!shown.contains("zombie") && !shown.contains("s3cret"), "{shown}");
 
@@ -390,7 +390,7 @@ async fn faults(nodes: &[Arc<dyn Node>], network: &Network) {
     let owner = || nodes[0].query::<Option<String>>(&["GET", "lock"]).expect("GET");
     let rule = held.inject(Match::command("SET"), Fault::HoldRequest);
     let late = async {
-        rule.wait_struck(1).await.expect("it is held");
+        rule.wait_hits(1).await.expect("it is held");
         assert_eq!(ask(free, "SET lock free PX 60000").await.as_deref(), Ok("OK"));
         assert_eq!(ask(free, "DEL lock").await.as_deref(), Ok("1"));
         assert_eq!(owner(), None);
@@ -435,7 +435,7 @@ async fn faults(nodes: &[Arc<dyn Node>], network: &Network) {
     assert!(begin.elapsed() >= 2 * SILENCE);
     let other = network.link(0, 1).inject(Match::command("PING"), Fault::DropReply(Then::Reset));
     assert!(ask(network.link(0, 1), "PING").await.is_err());
-    assert_eq!(other.struck(), 1);
+    assert_eq!(other.hits(), 1);
     network.heal().expect("it heals");
     assert_eq!(ask(network.link(0, 1), "PING").await.as_deref(), Ok("PONG"));
 }

@@ -21,7 +21,7 @@ pub(super) use self::rules::trial::MAX_START;
 pub use manifest::{AdapterCommand, Install, ManifestError};
 pub(crate) use manifest::{adapters, folder};
 pub use process::AdapterError;
-pub(crate) use process::{Adapter, Answer};
+pub(crate) use process::{Adapter, Reply};
 pub use protocol::{Ability, Failure, FailureKind};
 pub(crate) use protocol::{Grant, Handle, Hello, Init, Limits, Options};
 pub(crate) use redact::{redact, unique_name};

@@ -54,9 +54,8 @@ struct Outstanding {
 }
 
 /// A client's reply, and the interval in which the operation took place.
-#[doc(alias = "Reply")]
 #[derive(Clone, Debug)]
-pub struct Answer<T> {
+pub struct Reply<T> {
     /// The time just before the request was written.
     pub sent: Instant,
     /// When the harness read the reply. The reply describes the client's state a moment before this
@@ -93,7 +92,6 @@ pub enum AdapterError {
     #[error("init is refused: {0}")]
     Refused(Failure),
     /// The request timed out. Its reply may still arrive.
-    #[doc(alias = "Unresponsive")]
     #[error("no reply to {what} within {} ms", after.as_millis())]
     Hung {
         /// The name of the request.
@@ -196,7 +194,7 @@ impl Adapter {
         ttl: Duration,
         wait: Duration,
         patience: Duration,
-    ) -> Result<Answer<Grant>, AdapterError> {
+    ) -> Result<Reply<Grant>, AdapterError> {
         let op = Op::Acquire { resource, ttl_ms: to_ms(ttl), wait_ms: to_ms(wait) };
         self.request("acquire", op, Fields::grant, patience).await
     }
@@ -208,7 +206,7 @@ impl Adapter {
         ttl: Duration,
         wait: Duration,
         patience: Duration,
-    ) -> Result<Answer<Grant>, AdapterError> {
+    ) -> Result<Reply<Grant>, AdapterError> {
         let op = Op::AcquireRenewed { resource, ttl_ms: to_ms(ttl), wait_ms: to_ms(wait) };
         self.request("acquire_renewed", op, Fields::grant, patience).await
     }
@@ -219,7 +217,7 @@ impl Adapter {
         handle: &Handle,
         ttl: Duration,
         patience: Duration,
-    ) -> Result<Answer<Duration>, AdapterError> {
+    ) -> Result<Reply<Duration>, AdapterError> {
         let op = Op::Extend { handle, ttl_ms: to_ms(ttl) };
         self.request("extend", op, |fields| fields.valid(), patience).await
     }
@@ -229,7 +227,7 @@ impl Adapter {
         &mut self,
         handle: &Handle,
         patience: Duration,
-    ) -> Result<Answer<Duration>, AdapterError> {
+    ) -> Result<Reply<Duration>, AdapterError> {
         self.request("check", Op::Check { handle }, |fields| fields.valid(), patience).await
     }
 
@@ -238,7 +236,7 @@ impl Adapter {
         &mut self,
         handle: &Handle,
         patience: Duration,
-    ) -> Result<Answer<()>, AdapterError> {
+    ) -> Result<Reply<()>, AdapterError> {
         self.request("release", Op::Release { handle }, |_| Ok(()), patience).await
     }
 
@@ -246,7 +244,7 @@ impl Adapter {
     pub(super) async fn send_unknown_op(
         &mut self,
         patience: Duration,
-    ) -> Result<Answer<()>, AdapterError> {
+    ) -> Result<Reply<()>, AdapterError> {
         let op = Op::Dance { future_field: true };
         self.request("an unknown op", op, |_| Ok(()), patience).await
     }
@@ -271,7 +269,7 @@ impl Adapter {
     }
 
     /// Waits for the reply to an acquire that failed with [`Hung`](AdapterError::Hung).
-    pub async fn overdue(&mut self, patience: Duration) -> Result<Answer<Grant>, AdapterError> {
+    pub async fn overdue(&mut self, patience: Duration) -> Result<Reply<Grant>, AdapterError> {
         self.wait_for_reply(Fields::grant, patience).await
     }
 
@@ -317,7 +315,7 @@ impl Adapter {
         op: Op<'_>,
         parse: impl FnOnce(Fields) -> Result<T, Flaw>,
         patience: Duration,
-    ) -> Result<Answer<T>, AdapterError> {
+    ) -> Result<Reply<T>, AdapterError> {
         if self.outstanding.is_some() {
             return Err(AdapterError::Busy);
         }
@@ -347,7 +345,7 @@ impl Adapter {
         &mut self,
         parse: impl FnOnce(Fields) -> Result<T, Flaw>,
         patience: Duration,
-    ) -> Result<Answer<T>, AdapterError> {
+    ) -> Result<Reply<T>, AdapterError> {
         // A request is always outstanding here, unless `overdue` was called although no request had
         // timed out. Return `Busy` for that misuse, which has no dedicated error.
         let Some(Outstanding { id, what, sent }) = self.outstanding else {
@@ -373,7 +371,7 @@ impl Adapter {
             Body::Failed(failure) => Err(failure),
             Body::Done(fields) => Ok(parse(fields).map_err(|flaw| invalid_reply(&reply, flaw))?),
         };
-        Ok(Answer { sent, read: reply.read_at, outcome })
+        Ok(Reply { sent, read: reply.read_at, outcome })
     }
 
     /// Creates the error for a process whose stdout has ended.
@@ -418,7 +416,7 @@ fn protocol_error(line: String, flaw: Flaw) -> AdapterError {
 }
 
 /// Creates the error for a well-formed reply that does not fit its request.
-fn invalid_reply(reply: &Reply, flaw: Flaw) -> AdapterError {
+fn invalid_reply(reply: &RawReply, flaw: Flaw) -> AdapterError {
     protocol_error(redact(&format!("{:?}", reply.body)), flaw)
 }
 
@@ -438,14 +436,14 @@ const MAX_LOSSES: usize = 1024;
 struct Pipes {
     /// Sends lines to the process's stdin. Setting this to `None` closes stdin.
     requests: Option<SyncSender<String>>,
-    replies: mpsc::Receiver<Result<Reply, InvalidLine>>,
+    replies: mpsc::Receiver<Result<RawReply, InvalidLine>>,
     losses: mpsc::Receiver<Loss>,
     stderr: Arc<StderrTail>,
 }
 
 /// A well-formed reply, before it is matched to its request.
 #[derive(Debug)]
-struct Reply {
+struct RawReply {
     id: u64,
     body: Body,
     read_at: Instant,
@@ -496,7 +494,7 @@ fn write_stdin(mut stdin: impl Write, requests: Receiver<String>) -> io::Result<
 /// Routes each line of stdout to `replies` or `losses`, until stdout ends or `Pipes` is dropped.
 fn read_stdout(
     stdout: impl Read,
-    replies: &mpsc::Sender<Result<Reply, InvalidLine>>,
+    replies: &mpsc::Sender<Result<RawReply, InvalidLine>>,
     losses: &mpsc::Sender<Loss>,
 ) {
     let mut stdout = BufReader::new(stdout);
@@ -513,7 +511,7 @@ fn read_stdout(
 
         let invalid = |flaw| InvalidLine { line: quote(&String::from_utf8_lossy(&bytes)), flaw };
         let reply = match parse_line(&bytes) {
-            Ok(Line::Reply { id, body }) => Ok(Reply { id, body, read_at }),
+            Ok(Line::Reply { id, body }) => Ok(RawReply { id, body, read_at }),
             Ok(Line::Lost { handle }) => {
                 if losses.try_send(Loss { handle, read: read_at }).is_ok() {
                     continue;

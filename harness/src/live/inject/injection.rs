@@ -521,7 +521,7 @@ impl<'a> Injection<'a> {
 
     /// Waits until the rule fires. Returns `false` on a timeout.
     async fn wait_until_fired(&self, rule: &Rule) -> bool {
-        let has_fired = || rule.struck() > 0;
+        let has_fired = || rule.hits() > 0;
         // Apply `cues.scale`, the factor by which a run lengthens all its times on a slow machine.
         let deadline = Instant::now() + self.context.cues.scale.of(TARGET_TIMEOUT);
         while !has_fired() && Instant::now() < deadline {
@@ -642,7 +642,7 @@ fn delete_foreign_key(server: &dyn Node, key: &str) -> Result<(), NodeError> {
 fn release_rules(rules: &[Rule]) -> Evidence {
     rules.iter().for_each(Rule::release);
 
-    let affected_commands: usize = rules.iter().map(Rule::struck).sum();
+    let affected_commands: usize = rules.iter().map(Rule::hits).sum();
     if affected_commands == 0 {
         return Evidence::new();
     }

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use super::grant::Grant;
 use super::{SHORTEST, ScaledRecord};
-use crate::live::record::{Acquire, Hold, Kept};
+use crate::live::record::{Acquire, Hold, KeyState};
 
 /// An interval in which a client certainly relied on a lock.
 #[derive(Clone, Debug)]
@@ -126,7 +126,7 @@ impl<'a> HeldLock<'a> {
     fn has_node_kept_key(&self, node: usize, until: Duration) -> bool {
         let Self { record, acquire, hold } = *self;
         let observed = || record.key_states(node).filter(|kept| kept.resource == acquire.resource);
-        let is_own_key = |kept: &Kept| kept.is_key_of(acquire);
+        let is_own_key = |kept: &KeyState| kept.is_key_of(acquire);
 
         let mut observed_meanwhile =
             observed().filter(|kept| hold.at < kept.during.end && kept.during.start < until);
@@ -138,7 +138,7 @@ impl<'a> HeldLock<'a> {
     /// the lease has expired.
     fn abandoned_at(&self) -> Option<Duration> {
         let mut ends: Vec<Duration> = Vec::new();
-        ends.extend(self.hold.given_up);
+        ends.extend(self.hold.release_requested_at);
         ends.extend(self.record.killed(self.acquire.client));
 
         if let Some(reported_at) = self.hold.lost {
@@ -175,6 +175,8 @@ impl<'a> HeldLock<'a> {
     fn start_of_failed_extension(&self, time: Duration) -> Option<Duration> {
         let delay = self.record.report_delay();
         let mut failed = self.hold.extensions.iter().filter(|call| !call.has_succeeded());
-        failed.find(|call| call.asked <= time && time <= call.at + delay).map(|call| call.asked)
+        failed
+            .find(|call| call.requested_at <= time && time <= call.at + delay)
+            .map(|call| call.requested_at)
     }
 }

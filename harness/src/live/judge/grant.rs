@@ -31,8 +31,8 @@ pub(super) struct Grant {
 impl Grant {
     pub(super) const fn of_acquire(acquire: &Acquire, hold: &Hold) -> Self {
         Self {
-            requested_at: acquire.asked,
-            majority_at: hold.knew,
+            requested_at: acquire.requested_at,
+            majority_at: hold.majority_at,
             reported_at: hold.at,
             valid_until: hold.until,
         }
@@ -41,8 +41,8 @@ impl Grant {
     /// Returns the times of `extension`, or `None` if it failed.
     pub(super) fn of_extension(extension: &Extension) -> Option<Self> {
         Some(Self {
-            requested_at: extension.asked,
-            majority_at: extension.knew,
+            requested_at: extension.requested_at,
+            majority_at: extension.majority_at,
             reported_at: extension.at,
             valid_until: extension.until?,
         })

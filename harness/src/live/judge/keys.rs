@@ -1,7 +1,7 @@
 //! Finds keys that stay on a node for too long, and block a lock that no client holds.
 //!
-//! The harness polls the nodes during a run. Each `Kept` of the record is an interval in which one
-//! key on one node certainly had the same content. Any command for the key interrupts that
+//! The harness polls the nodes during a run. Each `KeyState` of the record is an interval in which
+//! one key on one node certainly had the same content. Any command for the key interrupts that
 //! certainty, even a rival's acquire that changes nothing. A key that stays for long is therefore
 //! recorded as many short pieces, which this module first joins:
 //!
@@ -16,7 +16,7 @@ use std::time::Duration;
 use redlatch_node::RESERVATION_MS;
 
 use super::{CLEAN_UP, Excuse, Finding, Problem, ScaledRecord, ms};
-use crate::live::record::{Acquire, Content, End, Kept};
+use crate::live::record::{Acquire, Content, End, KeyState};
 
 /// How long a key may be seen beyond its ttl, to allow for clock error and the delay of the polls.
 const EXPIRY_TOLERANCE: Duration = Duration::from_millis(150);
@@ -26,7 +26,7 @@ const RESERVATION_TTL: Duration = Duration::from_millis(RESERVATION_MS);
 
 /// Adds the keys that should be gone to `findings`. Reports each problem once per client.
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
-    let mut latest_by_key: HashMap<_, Kept> = HashMap::new();
+    let mut latest_by_key: HashMap<_, KeyState> = HashMap::new();
     let mut reported = HashSet::new();
 
     // Join each piece with the previous piece of the same key, unless the key has changed in
@@ -52,13 +52,13 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
 
 /// Returns `true` if the key stayed the same between `previous` and `next`, two consecutive
 /// observations of it.
-fn is_continuation(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bool {
+fn is_continuation(record: &ScaledRecord<'_>, previous: &KeyState, next: &KeyState) -> bool {
     previous.content == next.content && !may_be_renewed(record, previous, next)
 }
 
 /// Checks that the key in `kept` did not stay too long. Lock keys and reservations have separate
 /// rules.
-fn judge_key(record: &ScaledRecord<'_>, kept: &Kept) -> Option<Finding> {
+fn judge_key(record: &ScaledRecord<'_>, kept: &KeyState) -> Option<Finding> {
     match kept.content {
         Content::Key { last, .. } => judge_lock_key(record, kept, last),
         Content::Reserved { client } => judge_reservation(record, kept, client),
@@ -83,7 +83,7 @@ fn judge_key(record: &ScaledRecord<'_>, kept: &Kept) -> Option<Finding> {
 /// already include that factor, and `scale.of` applies it to the constants.
 fn judge_lock_key(
     record: &ScaledRecord<'_>,
-    kept: &Kept,
+    kept: &KeyState,
     last_command_at: Duration,
 ) -> Option<Finding> {
     let acquire = record.acquires.iter().find(|acquire| kept.is_key_of(acquire))?;
@@ -118,7 +118,7 @@ struct LockKey<'a> {
 impl LockKey<'_> {
     /// Checks that the key was gone one ttl after its last use.
     fn find_missed_expiry(&self) -> Option<Finding> {
-        let ttl_on_slowest_node = self.record.max_keep;
+        let ttl_on_slowest_node = self.record.max_key_lifetime;
         let tolerance = self.record.scale.of(EXPIRY_TOLERANCE);
         let deadline = self.unused_since() + ttl_on_slowest_node + tolerance;
         if self.last_seen_at <= deadline {
@@ -214,7 +214,7 @@ impl LockKey<'_> {
 ///
 /// A *reservation* is a key that keeps a released lock for the next waiter. No client has to delete
 /// it, but it has to expire if the waiter does not take the lock.
-fn judge_reservation(record: &ScaledRecord<'_>, kept: &Kept, client: usize) -> Option<Finding> {
+fn judge_reservation(record: &ScaledRecord<'_>, kept: &KeyState, client: usize) -> Option<Finding> {
     let start = kept.during.start.max(record.faults_ended_at());
     let deadline = start + max_reservation_lifetime(record) + record.scale.of(EXPIRY_TOLERANCE);
     if kept.during.end <= deadline {
@@ -234,7 +234,7 @@ fn judge_reservation(record: &ScaledRecord<'_>, kept: &Kept, client: usize) -> O
 /// Returns how long a reservation may last. If a node's clock is slow, reservations last longer by
 /// the same factor as lock keys do.
 fn max_reservation_lifetime(record: &ScaledRecord<'_>) -> Duration {
-    let ttl_on_slowest_node = record.max_keep.as_secs_f64();
+    let ttl_on_slowest_node = record.max_key_lifetime.as_secs_f64();
     let nonzero_ttl = record.ttl.as_secs_f64().max(f64::EPSILON);
 
     let slowdown = ttl_on_slowest_node / nonzero_ttl;
@@ -245,7 +245,7 @@ fn max_reservation_lifetime(record: &ScaledRecord<'_>) -> Duration {
 ///
 /// The record identifies a reservation only by its client, and does not show what happened to the
 /// key between the two observations.
-fn may_be_renewed(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bool {
+fn may_be_renewed(record: &ScaledRecord<'_>, previous: &KeyState, next: &KeyState) -> bool {
     let Content::Reserved { client } = next.content else { return false };
 
     let gap = previous.during.end..next.during.start;
@@ -268,7 +268,7 @@ fn is_waiting_or_holding(
         .acquires
         .iter()
         .filter(|acquire| acquire.client == client && acquire.resource == resource)
-        .any(|acquire| acquire.asked <= time && time < Completion::of(record, acquire).at)
+        .any(|acquire| acquire.requested_at <= time && time < Completion::of(record, acquire).at)
 }
 
 /// When and how a client was done with an acquire.

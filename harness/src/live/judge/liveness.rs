@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::grant::Grant;
 use super::{Excuse, Finding, HANG_TOLERANCE, LOSS_LATE, Problem, ScaledRecord, ms, progress};
 use crate::live::adapter::{Ability, FailureKind};
-use crate::live::record::{Acquire, End, Hold, Kept};
+use crate::live::record::{Acquire, End, Hold, KeyState};
 
 /// Adds the findings of all liveness rules to `findings`.
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
@@ -74,10 +74,10 @@ pub(super) fn suspect_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding>
 /// Checks that an acquire, its extensions and its release all ended by their deadlines.
 fn find_hung_call(acquire: &Acquire) -> Option<Finding> {
     let (operation, started, deadline) = match &acquire.end {
-        End::Hung(deadline) => ("acquire", format!("at {}", ms(acquire.asked)), *deadline),
+        End::Hung(deadline) => ("acquire", format!("at {}", ms(acquire.requested_at)), *deadline),
         End::Granted(hold) => {
             let (operation, deadline) = hold.hung?;
-            let started = match hold.given_up {
+            let started = match hold.release_requested_at {
                 Some(release_start) => format!("at {}", ms(release_start)),
                 // The record does not say when a hung extension began.
                 None => format!("after its grant at {}", ms(hold.at)),
@@ -141,7 +141,7 @@ fn report_deadline(record: &ScaledRecord<'_>, client: usize, expiry: Duration) -
 /// release, hangs in a call or is killed, and when the run ends.
 fn is_still_holding(record: &ScaledRecord<'_>, client: usize, hold: &Hold, time: Duration) -> bool {
     let hung_at = hold.hung.map(|(_operation, at)| at);
-    let used_until = hold.given_up.or(hung_at);
+    let used_until = hold.release_requested_at.or(hung_at);
 
     let is_in_use = used_until.is_none_or(|until| time <= until);
     let is_alive = record.killed(client).is_none_or(|killed_at| time < killed_at);
@@ -208,8 +208,13 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
 /// towards that majority, because a delayed repair can arrive after another client has held the
 /// lock. The holder is therefore right to ignore a repaired node until that node has accepted
 /// another extension.
-fn may_be_repaired(record: &ScaledRecord<'_>, acquire: &Acquire, grant: Grant, key: &Kept) -> bool {
-    let is_extension = grant.requested_at > acquire.asked;
+fn may_be_repaired(
+    record: &ScaledRecord<'_>,
+    acquire: &Acquire,
+    grant: Grant,
+    key: &KeyState,
+) -> bool {
+    let is_extension = grant.requested_at > acquire.requested_at;
 
     // Check whether the node lacked the key in the last observation before the extension, or in any
     // observation since. The later observations alone are not enough: the repair may come before
@@ -240,7 +245,7 @@ fn find_unclear_error(record: &ScaledRecord<'_>) -> Option<Finding> {
     let mut clear_count = 0;
     let mut unclear_errors = Vec::new();
 
-    for acquire in record.acquires.iter().filter(|acquire| outage.contains(&acquire.asked)) {
+    for acquire in record.acquires.iter().filter(|acquire| outage.contains(&acquire.requested_at)) {
         let End::Rejected { at, kind, text } = &acquire.end else { continue };
         match kind {
             FailureKind::Unavailable | FailureKind::Timeout => clear_count += 1,
@@ -381,21 +386,21 @@ impl Call {
 /// Lists the calls of all clients that have returned. `find_hung_call` reports calls that hung.
 fn finished_calls(record: &ScaledRecord<'_>) -> Vec<Call> {
     let mut calls = Vec::new();
-    for Acquire { client, asked, end, .. } in &record.acquires {
+    for Acquire { client, requested_at, end, .. } in &record.acquires {
         let call = |operation, started, ended| Call { client: *client, operation, started, ended };
 
         match end {
-            End::Rejected { at, .. } => calls.push(call("acquire", *asked, *at)),
+            End::Rejected { at, .. } => calls.push(call("acquire", *requested_at, *at)),
             End::Granted(hold) => {
                 for extension in &hold.extensions {
-                    calls.push(call("extension", extension.asked, extension.at));
+                    calls.push(call("extension", extension.requested_at, extension.at));
                 }
-                if let Some(started) = hold.given_up
+                if let Some(started) = hold.release_requested_at
                     && let Some((ended, _is_confirmed)) = hold.released
                 {
                     calls.push(call("release", started, ended));
                 }
-                calls.push(call("acquire", *asked, hold.at));
+                calls.push(call("acquire", *requested_at, hold.at));
             }
             End::Hung(_) | End::Killed(_) => {}
         }
@@ -435,7 +440,13 @@ mod tests {
             let record = Record {
                 outage: Some(ms(began)..ms(2_400)),
                 stalls: vec![ms(stall.start)..ms(stall.end)],
-                acquires: vec![Acquire { client: 0, number: 1, resource: 0, asked: ms(90), end }],
+                acquires: vec![Acquire {
+                    client: 0,
+                    number: 1,
+                    resource: 0,
+                    requested_at: ms(90),
+                    end,
+                }],
                 ..Record::default()
             };
             assert_eq!(verdict(&record, Scale::ONE), expected, "{stall:?}, {ended}");
@@ -447,9 +458,15 @@ mod tests {
         let ms = Duration::from_millis;
         let end = End::Rejected { at: ms(400), kind: FailureKind::Timeout, text: String::new() };
         let mut record = Record {
-            goes_on: Some(ms(100)..ms(700)),
+            progress_window: Some(ms(100)..ms(700)),
             stalls: vec![ms(200)..ms(220), ms(300)..ms(320)],
-            acquires: vec![Acquire { client: 0, number: 1, resource: 0, asked: ms(110), end }],
+            acquires: vec![Acquire {
+                client: 0,
+                number: 1,
+                resource: 0,
+                requested_at: ms(110),
+                end,
+            }],
             ..Record::default()
         };
         assert_eq!(verdict(&record, Scale::ONE), (true, 0));
@@ -469,16 +486,23 @@ mod tests {
             (1, 5, 80, (true, 0)),
             (5, 1, 80, (false, 0)),
         ] {
-            let extension = |until| Extension { asked: ms(210), at: ms(220), until, knew: None };
+            let extension =
+                |until| Extension { requested_at: ms(210), at: ms(220), until, majority_at: None };
             let mut extensions = vec![extension(Some(ms(690))); succeeded];
             extensions.extend(vec![extension(None); failed]);
             let hold = Hold { at: ms(200), until: ms(680), extensions, ..Hold::default() };
-            let end = End::Granted(Hold { given_up: Some(ms(200)), ..hold });
+            let end = End::Granted(Hold { release_requested_at: Some(ms(200)), ..hold });
             let record = Record {
                 ttl: ms(500),
-                goes_on: Some(ms(100)..ms(700)),
+                progress_window: Some(ms(100)..ms(700)),
                 stalls: vec![ms(10)..ms(10 + stall_ms)],
-                acquires: vec![Acquire { client: 0, number: 1, resource: 0, asked: ms(190), end }],
+                acquires: vec![Acquire {
+                    client: 0,
+                    number: 1,
+                    resource: 0,
+                    requested_at: ms(190),
+                    end,
+                }],
                 ..Record::default()
             };
             assert_eq!(verdict(&record, Scale::ONE), expected, "{succeeded}, {failed}, {stall_ms}");

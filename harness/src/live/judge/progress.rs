@@ -88,7 +88,7 @@ fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
     let story = format!(
         "r{resource} was free and all nodes worked from {} on, but c{client} could not acquire \
              it until {}: {}",
-        ms(demand.asked),
+        ms(demand.requested_at),
         ms(demand.due),
         demand.last
     );
@@ -98,7 +98,7 @@ fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
 /// Checks that some lock was granted in `window`. The check applies only if some acquire had a free
 /// lock and enough time (see `could_have_succeeded`).
 fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
-    let acquires = || record.acquires.iter().filter(|acquire| acquire.asked < window.end);
+    let acquires = || record.acquires.iter().filter(|acquire| acquire.requested_at < window.end);
     let outcomes: Vec<&End> = acquires()
         .filter(|acquire| window.contains(&acquire.ended_at()))
         .map(|acquire| &acquire.end)
@@ -134,7 +134,8 @@ fn find_lucky_grants(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Opt
         |it: &&Acquire| error_message(&it.end).is_some() && was_free_during(record, it);
     let failures: Vec<_> = ended().filter(is_needless).collect();
 
-    let has_waited = |acquire: &Acquire| acquire.ended_at() >= acquire.asked + record.ttl / 2;
+    let has_waited =
+        |acquire: &Acquire| acquire.ended_at() >= acquire.requested_at + record.ttl / 2;
     let weights = failures.iter().map(|it| if has_waited(it) { FAILURES_PER_VAIN_WAIT } else { 1 });
     if !is_luck(grants, weights.sum()) {
         return None;
@@ -179,7 +180,7 @@ fn was_free_during(record: &ScaledRecord<'_>, acquire: &Acquire) -> bool {
     let mut holds = record.holds().filter(|(holder, _)| holder.resource == acquire.resource);
     holds.all(|(holder, hold)| {
         let freed_at = hold.released.map_or_else(|| hold.max_until(), |(at, _)| at);
-        freed_at < acquire.asked || acquire.ended_at() < holder.asked
+        freed_at < acquire.requested_at || acquire.ended_at() < holder.requested_at
     })
 }
 
@@ -206,7 +207,7 @@ fn could_have_succeeded(
     }
 
     let ran_while_free = acquire.ended_at() >= free_since;
-    let had_enough_time = acquire.asked.max(free_since) + record.ttl <= window.end;
+    let had_enough_time = acquire.requested_at.max(free_since) + record.ttl <= window.end;
     ran_while_free && had_enough_time
 }
 
@@ -237,7 +238,7 @@ fn count_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Exte
     for (acquire, hold) in record.holds() {
         // Skip locks that were requested before the window: their majority may include a node that
         // has since failed.
-        if acquire.asked < window.start {
+        if acquire.requested_at < window.start {
             continue;
         }
 
@@ -284,22 +285,23 @@ mod tests {
             (150, 1, 690, false),
         ] {
             let acquire =
-                |client, at, end| Acquire { client, number: 1, resource: 0, asked: at, end };
+                |client, at, end| Acquire { client, number: 1, resource: 0, requested_at: at, end };
             let released = Some((ms(held_until), true));
             let hold = Hold { at: ms(105), until: ms(700), released, ..Hold::default() };
             let mut acquires = vec![acquire(0, ms(104), End::Granted(hold))];
             for index in 0..errors {
-                let asked = ms(125 + 3 * index);
-                let (at, text) = (asked + ms(took), "refused".to_owned());
+                let requested_at = ms(125 + 3 * index);
+                let (at, text) = (requested_at + ms(took), "refused".to_owned());
                 acquires.push(acquire(
                     1,
-                    asked,
+                    requested_at,
                     End::Rejected { at, kind: FailureKind::Other, text },
                 ));
             }
 
             let window = Some(ms(100)..ms(700));
-            let record = Record { ttl: ms(500), goes_on: window, acquires, ..Record::default() };
+            let record =
+                Record { ttl: ms(500), progress_window: window, acquires, ..Record::default() };
             let mut record = ScaledRecord::new(&record, Scale::ONE);
             record.has_failed_nodes = true;
             let mut findings = Vec::new();
@@ -328,16 +330,23 @@ mod tests {
             (0, 8, 1, true, Some(Blame::Violation)),
         ] {
             let acquires = (0..succeeded + failed).map(|index| {
-                let asked = ms(110 + 10 * index);
-                let valid_until = asked + ms(490);
+                let requested_at = ms(110 + 10 * index);
+                let valid_until = requested_at + ms(490);
                 let until = (index < succeeded).then_some(valid_until);
-                let extensions = vec![Extension { asked, at: asked + ms(took), until, knew: None }];
-                let hold = Hold { at: asked, until: valid_until, extensions, ..Hold::default() };
-                Acquire { client: 0, number: 1, resource: 0, asked, end: End::Granted(hold) }
+                let extensions = vec![Extension {
+                    requested_at,
+                    at: requested_at + ms(took),
+                    until,
+                    majority_at: None,
+                }];
+                let hold =
+                    Hold { at: requested_at, until: valid_until, extensions, ..Hold::default() };
+                Acquire { client: 0, number: 1, resource: 0, requested_at, end: End::Granted(hold) }
             });
 
             let (acquires, window) = (acquires.collect(), Some(ms(100)..ms(700)));
-            let record = Record { ttl: ms(500), goes_on: window, acquires, ..Record::default() };
+            let record =
+                Record { ttl: ms(500), progress_window: window, acquires, ..Record::default() };
             let mut record = ScaledRecord::new(&record, Scale::ONE);
             record.has_failed_nodes = has_failed_nodes;
             let mut findings = Vec::new();

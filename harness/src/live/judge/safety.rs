@@ -16,7 +16,7 @@ use super::grant::Grant;
 use super::{Excuse, Finding, Problem, SHORTEST, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::history::{Event, Process, What};
-use crate::live::record::{Acquire, Content, Hold, Kept, history_index};
+use crate::live::record::{Acquire, Content, Hold, KeyState, history_index};
 
 /// The maximum delay between a command that sets a key and the first poll that sees the key.
 const MAX_POLL_DELAY: Duration = Duration::from_millis(50);
@@ -179,7 +179,7 @@ fn find_gaps(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Vec<Gap> {
 }
 
 /// Decides from a node's key whether the node backs `holder`.
-fn classify(record: &ScaledRecord<'_>, kept: &Kept, holder: usize) -> Backing {
+fn classify(record: &ScaledRecord<'_>, kept: &KeyState, holder: usize) -> Backing {
     match kept.content {
         // The holder has the vote, whichever of its acquires set the key.
         Content::Key { client, .. } if client == holder => Backing::Backs,
@@ -202,7 +202,7 @@ fn classify(record: &ScaledRecord<'_>, kept: &Kept, holder: usize) -> Backing {
 /// The record lists the nodes on which a fault can restore keys, but not the keys themselves. So go
 /// by time: a poll sees a client's key right after the command that sets it. A key that appears
 /// much later than its last command was restored.
-fn is_restored(record: &ScaledRecord<'_>, kept: &Kept) -> bool {
+fn is_restored(record: &ScaledRecord<'_>, kept: &KeyState) -> bool {
     let Content::Key { last, .. } = kept.content else { return false };
     let time_since_last_command = kept.during.start.saturating_sub(last);
     let appeared_by_itself = time_since_last_command > record.scale.of(MAX_POLL_DELAY);
@@ -280,7 +280,7 @@ fn lock_history<'a>(
     let mut steps = Vec::new();
     for (acquire, hold) in record.holds() {
         if acquire.resource == resource {
-            steps.push((acquire.asked, Step::Requested(acquire)));
+            steps.push((acquire.requested_at, Step::Requested(acquire)));
             steps.push((hold.at, Step::Granted(acquire, hold)));
         }
     }

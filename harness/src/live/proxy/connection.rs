@@ -79,7 +79,7 @@ struct PendingReply {
     log_entry: Entry,
     action: ReplyAction,
     /// The rule whose count of replies goes up when this reply arrives. Tests wait for that count
-    /// with `Rule::wait_answered`. `None` if no rule has fired on the command, or if the rule
+    /// with `Rule::wait_replied`. `None` if no rule has fired on the command, or if the rule
     /// counts the reply to its duplicate instead.
     rule: Option<Arc<RuleShared>>,
 }
@@ -294,7 +294,7 @@ fn route(frame: Vec<u8>, command: Command, shared: &Shared) -> Route {
         Fault::DropRequest(then) => return Route::Lost(then),
         Fault::Duplicate => {
             // Attach the rule to the duplicate, and not to the original. The duplicate's reply
-            // comes second, so `Rule::wait_answered` returns only when both copies have run.
+            // comes second, so `Rule::wait_replied` returns only when both copies have run.
             let pending = PendingReply {
                 log_entry: shared.log_command(command, Fate::Copied),
                 action: ReplyAction::Discard,

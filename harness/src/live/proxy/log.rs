@@ -57,15 +57,15 @@ impl LoggedCommand {
         for (index, member) in batch::split(&args)?.enumerate() {
             let unbatched_args = member.alone().map(Vec::from).collect();
             let command = Command::new(self.connection, unbatched_args);
-            let answer = match &self.answer {
-                Some(Answer::Array(replies)) => replies.get(index).cloned(),
+            let reply = match &self.reply {
+                Some(Reply::Array(replies)) => replies.get(index).cloned(),
                 // An error, or the lack of a reply, applies to all commands of the batch.
                 other => other.clone(),
             };
 
-            let was_skipped = answer == Some(Answer::Integer(ALONE));
+            let was_skipped = reply == Some(Reply::Integer(ALONE));
             if !was_skipped {
-                commands.push(Self { command, answer, ..*self });
+                commands.push(Self { command, reply, ..*self });
             }
         }
         Some(commands)
@@ -76,6 +76,7 @@ impl LoggedCommand {
 ///
 /// Times are counted from the start of the run, or of a standalone link.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LoggedCommand {
     /// The index of the node.
     pub node: usize,
@@ -86,27 +87,28 @@ pub struct LoggedCommand {
     /// When the proxy received the command.
     pub seen: Duration,
     /// When the proxy forwarded the command, or `None` if it has not. The node ran the command
-    /// between this time and `answered`.
+    /// between this time and `replied_at`.
     pub at: Option<Duration>,
     /// When the proxy received the node's reply, or `None` if it has not.
-    pub answered: Option<Duration>,
+    pub replied_at: Option<Duration>,
     /// When the proxy forwarded the reply to the client, or `None` if it has not.
     pub delivered: Option<Duration>,
     /// The command.
     pub command: Command,
     /// The node's reply. `None` if it has not arrived.
-    pub answer: Option<Answer>,
+    pub reply: Option<Reply>,
     /// The fault that affected the command, if any.
     pub fate: Fate,
 }
 
 /// The fault that affected a command. Delays and cuts of a whole link show only in its times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Fate {
     /// No rule fired on the command.
     Passed,
     /// A rule injected this fault.
-    Struck(Fault),
+    Hit(Fault),
     /// The command is a copy of the previous one, made by [`Fault::Duplicate`].
     Copied,
     /// The command was dropped, because an earlier command on its connection was dropped.
@@ -114,9 +116,9 @@ pub enum Fate {
 }
 
 /// A Redis reply, reduced to what the judge needs.
-#[doc(alias = "Reply")]
 #[derive(Clone, PartialEq, Eq)]
-pub enum Answer {
+#[non_exhaustive]
+pub enum Reply {
     /// `OK`, `QUEUED` and the like.
     Status(String),
     /// No value.
@@ -128,13 +130,13 @@ pub enum Answer {
     /// An error reply.
     Error(String),
     /// An array of replies.
-    Array(Vec<Answer>),
+    Array(Vec<Reply>),
     /// A reply of another type, or an array that is too long or too deeply nested.
     Other,
 }
 
 /// Omits the content of strings, which may be lock tokens.
-impl fmt::Debug for Answer {
+impl fmt::Debug for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Status(status) => f.write_str(status),
@@ -227,10 +229,10 @@ impl Recorder {
             connection,
             seen,
             at: None,
-            answered: None,
+            replied_at: None,
             delivered: None,
             command,
-            answer: None,
+            reply: None,
             fate,
         });
         Entry { number: Some(record.cleared + record.log.commands.len() - 1) }
@@ -240,10 +242,10 @@ impl Recorder {
         self.update_entry(entry, |logged, now| logged.at = Some(now));
     }
 
-    pub(super) fn mark_replied(&self, entry: Entry, reply: Answer) {
+    pub(super) fn mark_replied(&self, entry: Entry, reply: Reply) {
         self.update_entry(entry, |logged, now| {
-            logged.answered = Some(now);
-            logged.answer = Some(reply);
+            logged.replied_at = Some(now);
+            logged.reply = Some(reply);
         });
     }
 
@@ -282,7 +284,7 @@ mod tests {
             let command = Command::new(1, text.split(' ').map(Vec::from).collect());
             recorder.append(0, 0, command, Fate::Passed);
             let logged = recorder.log().commands.remove(0);
-            Self { seen: at, at: Some(at), answered: Some(at), delivered: Some(at), ..logged }
+            Self { seen: at, at: Some(at), replied_at: Some(at), delivered: Some(at), ..logged }
         }
     }
 
@@ -296,18 +298,18 @@ mod tests {
         let first = recorder.append(0, 0, command("SET"), Fate::Passed);
         recorder.append(1, 0, command("GET"), Fate::Passed);
         let third = recorder.append(0, 1, command("DEL"), Fate::Passed);
-        recorder.mark_replied(third, Answer::Nil);
-        recorder.mark_replied(first, Answer::Integer(1));
+        recorder.mark_replied(third, Reply::Nil);
+        recorder.mark_replied(first, Reply::Integer(1));
         let log = recorder.log();
         assert_eq!((log.commands.len(), log.missed), (2, 1));
-        assert_eq!(log.commands[0].answer, Some(Answer::Integer(1)));
+        assert_eq!(log.commands[0].reply, Some(Reply::Integer(1)));
         assert_eq!(recorder.of_link(1, 0).commands, log.commands[1..]);
         assert_eq!(recorder.of_link(0, 1).missed, 1, "any of them may be missing");
 
         recorder.clear();
         let again = recorder.append(0, 0, command("PING"), Fate::Passed);
-        recorder.mark_replied(first, Answer::Nil);
-        assert_eq!(recorder.log().commands[0].answer, None, "of one that was cleared away");
+        recorder.mark_replied(first, Reply::Nil);
+        assert_eq!(recorder.log().commands[0].reply, None, "of one that was cleared away");
         recorder.mark_forwarded(again);
         assert!(recorder.log().commands[0].at.is_some() && recorder.log().missed == 0);
     }
@@ -318,19 +320,19 @@ mod tests {
         let batch = format!("EVALSHA {} 4 a b queue c ere ta 500 tb tc 500", BATCH.sha1);
         let batch = Command::new(1, batch.split(' ').map(Vec::from).collect());
         let entry = recorder.append(0, 0, batch, Fate::Passed);
-        recorder.mark_replied(entry, Answer::Array([1, ALONE, 0].map(Answer::Integer).into()));
+        recorder.mark_replied(entry, Reply::Array([1, ALONE, 0].map(Reply::Integer).into()));
         let commands = recorder.log().without_batches().commands;
         let seen: Vec<_> = commands
             .iter()
-            .map(|it| (it.command.arg(3), it.command.arg(4), it.answer.clone()))
+            .map(|it| (it.command.arg(3), it.command.arg(4), it.reply.clone()))
             .collect();
         let expected = [("a", "ta", 1), ("c", "tc", 0)];
         assert_eq!(
             seen,
-            expected.map(|(key, token, answer)| (
+            expected.map(|(key, token, reply)| (
                 key.into(),
                 token.into(),
-                Some(Answer::Integer(answer))
+                Some(Reply::Integer(reply))
             ))
         );
     }
@@ -340,9 +342,8 @@ mod tests {
         let recorder = Recorder::new(Instant::now());
         let auth = Command::new(1, vec![b"AUTH".into(), b"s3cret".into()]);
         let entry = recorder.append(0, 0, auth, Fate::Passed);
-        let text = || Answer::Text(b"s3cret".into());
-        recorder
-            .mark_replied(entry, Answer::Array(vec![text(), Answer::Error("NO s3cret".into())]));
+        let text = || Reply::Text(b"s3cret".into());
+        recorder.mark_replied(entry, Reply::Array(vec![text(), Reply::Error("NO s3cret".into())]));
         let shown = format!("{recorder:?} {:?}", recorder.log());
         assert!(shown.contains("AUTH") && !shown.contains("s3cret"), "{shown}");
     }

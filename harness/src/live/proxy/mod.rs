@@ -12,7 +12,7 @@ mod shared;
 
 pub use self::link::Link;
 pub(crate) use self::log::Recorder;
-pub use self::log::{Answer, Fate, Log, LoggedCommand};
+pub use self::log::{Fate, Log, LoggedCommand, Reply};
 pub use self::rule::{Command, Fault, Match, NoEffect, Rule, Then};
 pub use self::shared::Connections;
 pub(crate) use self::shared::LinkId;

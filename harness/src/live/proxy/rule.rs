@@ -2,7 +2,7 @@
 //!
 //! A rule pairs a `Match`, which selects commands, with a `Fault`, such as a delay. It *fires* each
 //! time that it applies its fault, until the test *releases* it through its `Rule` handle. The
-//! commands that it has fired on are *struck*.
+//! commands that it has fired on are its *hits*.
 //!
 //! The proxy keeps the matchers in `Rules`. It reports to the handles through `RuleShared`.
 
@@ -130,6 +130,7 @@ impl fmt::Debug for Match {
 /// its tail but never its middle, and keeps its order: a delayed or held frame blocks the later
 /// frames on its connection, and no frame follows a lost frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Fault {
     /// The server gets the command this much later, even if the client is gone by then.
     DelayRequest(Duration),
@@ -177,24 +178,23 @@ pub(super) struct RuleShared {
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     /// How many commands the rule has fired on.
-    struck: usize,
+    hits: usize,
     /// How many of those commands the server has replied to.
-    answered: usize,
+    replied: usize,
     is_released: bool,
 }
 
 impl Rule {
     /// Returns how many commands the rule has fired on, including those that it still holds.
     #[must_use]
-    pub fn struck(&self) -> usize {
-        self.shared.progress.borrow().struck
+    pub fn hits(&self) -> usize {
+        self.shared.progress.borrow().hits
     }
 
     /// Returns how many affected commands the server has replied to, even if the reply was dropped.
-    #[doc(alias = "replied")]
     #[must_use]
-    pub fn answered(&self) -> usize {
-        self.shared.progress.borrow().answered
+    pub fn replied(&self) -> usize {
+        self.shared.progress.borrow().replied
     }
 
     /// Waits until the rule has fired on `n` commands in total.
@@ -202,8 +202,8 @@ impl Rule {
     /// # Errors
     ///
     /// If that takes longer than 10 s.
-    pub async fn wait_struck(&self, n: usize) -> Result<(), NoEffect> {
-        self.wait(&format!("to strike {n}"), |progress| progress.struck >= n).await
+    pub async fn wait_hits(&self, n: usize) -> Result<(), NoEffect> {
+        self.wait(&format!("to strike {n}"), |progress| progress.hits >= n).await
     }
 
     /// Waits until the server has replied to `n` of the commands that the rule fired on. A
@@ -212,15 +212,14 @@ impl Rule {
     /// # Errors
     ///
     /// If that takes longer than 10 s.
-    #[doc(alias = "wait_replied")]
-    pub async fn wait_answered(&self, n: usize) -> Result<(), NoEffect> {
-        self.wait(&format!("to see {n} answered"), |progress| progress.answered >= n).await
+    pub async fn wait_replied(&self, n: usize) -> Result<(), NoEffect> {
+        self.wait(&format!("to see {n} answered"), |progress| progress.replied >= n).await
     }
 
     /// Disables the rule, and forwards the requests and replies that it holds.
     ///
     /// Held requests reach the server soon after this call returns; see
-    /// [`wait_answered`](Self::wait_answered). Dropped frames stay lost.
+    /// [`wait_replied`](Self::wait_replied). Dropped frames stay lost.
     pub fn release(&self) {
         self.shared.release();
     }
@@ -264,11 +263,11 @@ impl RuleShared {
     }
 
     pub(super) fn note_fired(&self) {
-        self.update(|progress| progress.struck += 1);
+        self.update(|progress| progress.hits += 1);
     }
 
     pub(super) fn count_reply(&self) {
-        self.update(|progress| progress.answered += 1);
+        self.update(|progress| progress.replied += 1);
     }
 
     pub(super) async fn wait_released(&self) {

@@ -68,11 +68,11 @@ impl Shared {
     /// Logs a command. Returns its entry, and the rule whose fault applies to it, if any.
     pub(super) fn apply_rules(&self, command: Command) -> (Entry, Option<Arc<RuleShared>>) {
         let rule = self.state().rules.fire(&command);
-        let fate = rule.as_ref().map_or(Fate::Passed, |rule| Fate::Struck(rule.fault));
+        let fate = rule.as_ref().map_or(Fate::Passed, |rule| Fate::Hit(rule.fault));
         let entry = self.log_command(command, fate);
 
         // Call `note_fired` only now that the command is logged. It wakes a test that waits in
-        // `Rule::wait_struck`, and that test may read the log immediately.
+        // `Rule::wait_hits`, and that test may read the log immediately.
         if let Some(rule) = &rule {
             rule.note_fired();
         }

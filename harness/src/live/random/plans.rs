@@ -182,7 +182,7 @@ fn keeps_grant_requirement(fault: Fault, plan: &Plan) -> bool {
 /// Returns `true` if clients must still get locks during the faults of `plan`, because a majority
 /// is healthy.
 fn requires_grants(plan: &Plan) -> bool {
-    let Scenario { goes_on: must_grant_locks, .. } = RANDOM.adjusted_to(plan);
+    let Scenario { needs_progress: must_grant_locks, .. } = RANDOM.adjusted_to(plan);
     must_grant_locks
 }
 
@@ -270,7 +270,7 @@ mod tests {
         let demands = |plan: &Plan| {
             let max_call_ms = plan.shape.wait_ms + plan.shape.ttl_ms + 2_000;
             let lasts = plan.faults.iter().all(|it| it.for_ms > max_call_ms);
-            lasts && plan.has(FaultKind::Pause) && RANDOM.adjusted_to(plan).goes_on
+            lasts && plan.has(FaultKind::Pause) && RANDOM.adjusted_to(plan).needs_progress
         };
         assert_eq!((0..500).map(|seed| plans(SIZES).draw(seed)).filter(demands).count(), 250);
     }

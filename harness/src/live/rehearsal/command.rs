@@ -189,7 +189,7 @@ pub(crate) fn plan(
 /// Returns `true` if every correct application keeps getting its locks under this plan.
 #[must_use]
 pub(crate) fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
-    let keeps_granting_locks = scenario.adjusted_to(plan).goes_on;
+    let keeps_granting_locks = scenario.adjusted_to(plan).needs_progress;
     keeps_granting_locks && !destroys_locks(scenario, plan)
 }
 

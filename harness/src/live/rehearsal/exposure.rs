@@ -110,7 +110,7 @@ impl Rehearsal {
         plan: Plan,
         work: impl Future<Output = T>,
     ) -> Result<Exposure<T>, RunError> {
-        let keeps_granting_locks = run::scenario(scenario)?.adjusted_to(&plan).goes_on;
+        let keeps_granting_locks = run::scenario(scenario)?.adjusted_to(&plan).needs_progress;
         let finished = self.run_work(plan, work).await?;
 
         let has_tried_to_lock = if keeps_granting_locks {

@@ -514,9 +514,9 @@ fn names_key(command: &Command, key: &str) -> bool {
 }
 
 /// Returns `true` if the node may have run this command within `time`. The node ran it at some
-/// point between `logged.seen` and `logged.answered`.
+/// point between `logged.seen` and `logged.replied_at`.
 fn may_run_in(logged: &LoggedCommand, time: &Range<Duration>) -> bool {
-    logged.seen <= time.end && logged.answered.is_none_or(|answered| answered >= time.start)
+    logged.seen <= time.end && logged.replied_at.is_none_or(|at| at >= time.start)
 }
 
 /// One value of one key, on all nodes.

@@ -137,8 +137,8 @@ impl Run {
         }
     }
 
-    /// Returns the findings that fail the run. Of several findings with the same `Problem`, only the
-    /// first is included.
+    /// Returns the findings that fail the run. Of several findings with the same `Problem`, only
+    /// the first is included.
     pub(crate) fn failures(&self, rigor: Rigor) -> Vec<&Finding> {
         let warnings = self.warnings().filter(|_| rigor == Rigor::Strict);
 

@@ -14,7 +14,7 @@ use crate::check::Invariants;
 use crate::history::TokenName;
 use crate::live::adapter::Ability;
 use crate::live::plan::{Cue, Fault, Plan};
-use crate::live::record::{Acquire, Content, Demand, End, FaultRecord, Kept, Record, nanos};
+use crate::live::record::{Acquire, Content, Demand, End, FaultRecord, KeyState, Record, nanos};
 use crate::live::scale::Scale;
 use crate::live::scenario::Scenario;
 use crate::plan::PlanError;
@@ -68,7 +68,7 @@ fn run_and_poll<S: System>(
     world: &mut World<'_, S>,
     mut key_logs: Vec<KeyLog>,
     end_ns: u64,
-) -> Vec<Kept> {
+) -> Vec<KeyState> {
     while world.now() < end_ns && world.step() {
         let Some(next_step) = world.next_step() else { continue };
 
@@ -91,7 +91,7 @@ fn recovery_demands(record: &Record, resources: usize, recovery: Range<Duration>
             client,
             // Each simulated client always locks this one resource.
             resource: client % resources,
-            asked: recovery.start,
+            requested_at: recovery.start,
             due: recovery.end,
             granted: first_grant(record, client, recovery.start),
             // The judge quotes this error only if `granted` is missing or late.
@@ -110,15 +110,15 @@ fn fault_record(fault: &crate::plan::Fault, healed_at: Duration) -> FaultRecord 
     }
 }
 
-/// Sets the field `knew` of each grant and extension: the time at which a majority had replied. On
-/// real servers, the proxies provide that time. A simulated client reports without delay, so use
-/// the time of its report.
+/// Sets the field `majority_at` of each grant and extension: the time at which a majority had
+/// replied. On real servers, the proxies provide that time. A simulated client reports without
+/// delay, so use the time of its report.
 fn add_majority_times(record: &mut Record) {
     for acquire in &mut record.acquires {
         let End::Granted(hold) = &mut acquire.end else { continue };
-        hold.knew = Some(hold.at);
+        hold.majority_at = Some(hold.at);
         for extension in &mut hold.extensions {
-            extension.knew = Some(extension.at);
+            extension.majority_at = Some(extension.at);
         }
     }
 }
@@ -127,7 +127,7 @@ fn add_majority_times(record: &mut Record) {
 struct KeyLog {
     node: usize,
     resource: usize,
-    states: Vec<Kept>,
+    states: Vec<KeyState>,
 }
 
 impl KeyLog {
@@ -153,7 +153,7 @@ impl KeyLog {
         {
             previous.during.end = now;
         } else {
-            self.states.push(Kept { node, resource, during: now..now, content });
+            self.states.push(KeyState { node, resource, during: now..now, content });
         }
     }
 
@@ -213,7 +213,7 @@ fn describe_effect(record: &Record, fault: &Fault, times: &FaultRecord) -> Optio
             // Any other fault has to hit a link of the client, during its acquire or its hold.
             Cue::Start | Cue::Asking => {
                 let is_target = (0..record.nodes).any(|node| fault.target.is_link(client, node));
-                let overlaps_fault = acquire.asked <= ended && began <= held.end;
+                let overlaps_fault = acquire.requested_at <= ended && began <= held.end;
                 is_target && overlaps_fault
             }
         };
@@ -227,7 +227,7 @@ fn describe_effect(record: &Record, fault: &Fault, times: &FaultRecord) -> Optio
 /// Returns when the lock was held. For a failed acquire, that is an empty interval at its end.
 fn hold_interval(acquire: &Acquire) -> Range<Duration> {
     match &acquire.end {
-        End::Granted(hold) => hold.at..hold.given_up.unwrap_or(hold.max_until()),
+        End::Granted(hold) => hold.at..hold.release_requested_at.unwrap_or(hold.max_until()),
         End::Rejected { at, .. } | End::Hung(at) | End::Killed(at) => *at..*at,
     }
 }

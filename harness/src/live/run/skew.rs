@@ -182,7 +182,7 @@ mod tests {
         let plan = Scenario::named("clock-skew").expect("a scenario").plan(1, sizes);
         let acquires = (0..3).map(|client| {
             let end = End::Granted(Hold::default());
-            Acquire { client, number: 1, resource: 0, asked: Duration::ZERO, end }
+            Acquire { client, number: 1, resource: 0, requested_at: Duration::ZERO, end }
         });
         let record = Record { acquires: acquires.collect(), ..Record::default() };
         let output = |text: &str| {

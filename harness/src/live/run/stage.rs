@@ -520,7 +520,7 @@ impl<'a> Stage<'a> {
         }
 
         for (fault, injected) in self.plan.faults.iter().zip(&mut record.faults) {
-            let was_injected = injected.trouble.is_none();
+            let was_injected = injected.error.is_none();
             if was_injected && injected.evidence.is_none() {
                 injected.evidence = traffic.evidence(fault, injected);
             }

@@ -148,7 +148,7 @@ impl FinishedRun<'_> {
     }
 
     fn blame_for(&self, found: &Finding) -> Blame {
-        if !self.scenario.is_told(found, &self.record.caps) {
+        if !self.scenario.is_reportable(found, &self.record.caps) {
             Blame::None
         } else if self.is_broken_promise(found) && !found.is_only_suspected {
             Blame::Violation

@@ -42,7 +42,7 @@ impl Scenario {
         };
 
         Self {
-            goes_on: self.goes_on && can_grant_locks,
+            needs_progress: self.needs_progress && can_grant_locks,
             // Fencing tokens survive data loss (given a restart guard), and they survive wrong
             // clocks or evicted keys. They do not survive both kinds of fault in one plan.
             breaks_fences: may_lose_data && (may_expire_early || has_wrong_clock),
@@ -161,8 +161,8 @@ mod tests {
 
         for scenario in SCENARIOS {
             let plan = plan(scenario.name, 1, 5);
-            let Record { goes_on, outage, .. } = record(scenario, &plan);
-            assert!(goes_on.is_some() || scenario.group != Group::Node, "{scenario:?}");
+            let Record { progress_window, outage, .. } = record(scenario, &plan);
+            assert!(progress_window.is_some() || scenario.group != Group::Node, "{scenario:?}");
 
             let is_judged = |it: Range<_>| it.end - it.start > HANG_TOLERANCE + plan.ttl() / 4;
             assert_eq!(outage.is_some_and(is_judged), scenario.is_outage, "{scenario:?}");
@@ -174,7 +174,7 @@ mod tests {
         for (for_ms, start_ms) in [(1_750, 562), (750, 62)] {
             let mut plan = plan(read_only.name, 1, 5);
             plan.faults[0] = Fault { at_ms: 0, for_ms, ..plan.faults[0] };
-            let window = record(read_only, &plan).goes_on.expect("a window");
+            let window = record(read_only, &plan).progress_window.expect("a window");
             assert_eq!(window.start.as_millis(), start_ms);
         }
     }
@@ -191,11 +191,11 @@ mod tests {
     fn the_plans_of_a_scenario_keep_its_demands() {
         for (seed, nodes) in (0..20).flat_map(|seed| [3, 5, 7].map(|nodes| (seed, nodes))) {
             for scenario in SCENARIOS.iter().filter(|scenario| scenario.fits(nodes)) {
-                let Scenario { goes_on, is_outage, breaks, .. } =
+                let Scenario { needs_progress, is_outage, breaks, .. } =
                     scenario.adjusted_to(&plan(scenario.name, seed, nodes));
                 assert_eq!(
-                    (goes_on, is_outage, breaks),
-                    (scenario.goes_on, scenario.is_outage, scenario.breaks),
+                    (needs_progress, is_outage, breaks),
+                    (scenario.needs_progress, scenario.is_outage, scenario.breaks),
                     "{scenario:?}"
                 );
             }
@@ -207,7 +207,7 @@ mod tests {
         for name in ["node-down", "node-hung", "node-read-only", "restart-with-data"] {
             let scenario = Scenario::named(name).expect("a scenario");
             let plan = plan(name, 1, 1);
-            assert!(scenario.fits(1) && !scenario.adjusted_to(&plan).goes_on, "{name}");
+            assert!(scenario.fits(1) && !scenario.adjusted_to(&plan).needs_progress, "{name}");
             assert_eq!(plan.faults.len(), 1, "{name}");
         }
     }
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn the_faults_of_a_plan_count_and_not_the_name_of_its_scenario() {
         let calm = Scenario::named("calm").expect("a scenario");
-        assert!(!calm.adjusted_to(&plan("partition-majority", 1, 5)).goes_on);
+        assert!(!calm.adjusted_to(&plan("partition-majority", 1, 5)).needs_progress);
         assert_eq!(calm.adjusted_to(&plan("flush", 1, 5)).breaks, Breaks::Memory);
         assert_eq!(calm.adjusted_to(&plan("clock-jump", 1, 5)).breaks, Breaks::Keys);
         let outage = Scenario::named("partition-majority").expect("a scenario");

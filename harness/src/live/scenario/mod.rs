@@ -61,7 +61,7 @@ pub struct Scenario {
     pub needs: &'static [node::Ability],
     nodes: NodeCount,
     /// Whether locks must still be granted during the fault, because a majority is healthy.
-    pub goes_on: bool,
+    pub needs_progress: bool,
     /// Whether no lock can be granted during the fault, because no client reaches a majority of
     /// nodes.
     pub is_outage: bool,
@@ -270,7 +270,7 @@ impl Scenario {
 
     /// Returns whether `finding` is worth reporting, as a violation or as a warning.
     #[must_use]
-    pub fn is_told(&self, finding: &Finding, abilities: &[Cap]) -> bool {
+    pub fn is_reportable(&self, finding: &Finding, abilities: &[Cap]) -> bool {
         if self.promised(abilities).contains(finding.invariant) {
             return true;
         }

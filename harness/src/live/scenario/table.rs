@@ -9,7 +9,7 @@
 //!   and the symptom of a client that fails.
 //! - `canary` proves that the scenario can fail. It names a bug that is planted in the client
 //!   `toy`, and the problem that the scenario must then report.
-//! - `goes_on` says whether locks must still be granted during the fault.
+//! - `needs_progress` says whether locks must still be granted during the fault.
 //! - `breaks` names the assumption of locks that the fault breaks, which waives some guarantees.
 //! - `needs` lists what the harness must be able to do to the nodes.
 //! - `targeted_client` makes client 0 hold its lock long enough for a fault to hit it: for most of
@@ -31,7 +31,7 @@ const CALM: Scenario = Scenario {
     breaks: Breaks::Nothing,
     needs: &[],
     nodes: NodeCount::AtLeast(1),
-    goes_on: true,
+    needs_progress: true,
     is_outage: false,
     breaks_fences: false,
     focus: Focus::Faults,
@@ -124,7 +124,7 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "no client can reach a majority of nodes",
         holds: "everything: calls end with an error that names the outage",
         notice: "the error says that the lock is taken, or calls hang",
-        goes_on: false,
+        needs_progress: false,
         is_outage: true,
         draw_faults: faults::partition_majority,
         ..CALM
@@ -215,7 +215,7 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything: calls end with an error that names the outage",
         notice: "both halves grant the lock, or calls hang",
         nodes: NodeCount::Even,
-        goes_on: false,
+        needs_progress: false,
         is_outage: true,
         draw_faults: faults::even_split,
         ..CALM
@@ -229,7 +229,7 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "two clients hold the lock at once",
         needs: &[Ability::Process],
         targeted_client: Behavior::Slow,
-        goes_on: false,
+        needs_progress: false,
         timing: Timing::Restart,
         draw_faults: faults::restart_with_data,
         ..CALM
@@ -244,7 +244,7 @@ pub const SCENARIOS: &[Scenario] = &[
         breaks: Breaks::Memory,
         needs: &[Ability::Process, Ability::Wipe],
         targeted_client: Behavior::Slow,
-        goes_on: false,
+        needs_progress: false,
         draw_faults: faults::restart_without_data,
         ..CALM
     },
@@ -258,7 +258,7 @@ pub const SCENARIOS: &[Scenario] = &[
         breaks: Breaks::Memory,
         needs: &[Ability::Process, Ability::PowerLoss],
         targeted_client: Behavior::Slow,
-        goes_on: false,
+        needs_progress: false,
         draw_faults: faults::restart_everysec,
         ..CALM
     },
@@ -272,7 +272,7 @@ pub const SCENARIOS: &[Scenario] = &[
         breaks: Breaks::Memory,
         needs: &[Ability::Command],
         targeted_client: Behavior::Slow,
-        goes_on: false,
+        needs_progress: false,
         draw_faults: faults::flush,
         ..CALM
     },
@@ -286,7 +286,7 @@ pub const SCENARIOS: &[Scenario] = &[
         breaks: Breaks::Keys,
         needs: &[Ability::Command],
         targeted_client: Behavior::Slow,
-        goes_on: false,
+        needs_progress: false,
         draw_faults: faults::eviction,
         ..CALM
     },
@@ -300,7 +300,7 @@ pub const SCENARIOS: &[Scenario] = &[
         breaks: Breaks::Memory,
         needs: &[Ability::Process, Ability::Command],
         targeted_client: Behavior::Slow,
-        goes_on: false,
+        needs_progress: false,
         draw_faults: faults::failover,
         ..CALM
     },
@@ -338,7 +338,7 @@ pub const SCENARIOS: &[Scenario] = &[
         breaks: Breaks::Keys,
         needs: &[Ability::ClockRate],
         targeted_client: Behavior::Slow,
-        goes_on: false,
+        needs_progress: false,
         draw_faults: faults::clock_fast,
         ..CALM
     },
@@ -350,7 +350,7 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything; locks of crashed clients last longer",
         notice: "fencing tokens that depend on the nodes' clocks are out of order",
         needs: &[Ability::ClockRate],
-        goes_on: false,
+        needs_progress: false,
         draw_faults: faults::clock_slow,
         ..CALM
     },
@@ -364,7 +364,7 @@ pub const SCENARIOS: &[Scenario] = &[
         breaks: Breaks::Keys,
         needs: &[Ability::Command],
         targeted_client: Behavior::Slow,
-        goes_on: false,
+        needs_progress: false,
         draw_faults: faults::clock_jump,
         ..CALM
     },
@@ -377,7 +377,7 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "two clients hold the lock at once if the clock of one host is wrong",
         timing: Timing::NoWait,
         targeted_client: Behavior::Slow,
-        goes_on: false,
+        needs_progress: false,
         draw_faults: faults::clock_skew,
         ..CALM
     },

@@ -97,7 +97,7 @@ impl<'a> Faults<'a> {
         let records = inject::inject_all(&Arc::new(context)).await;
 
         for (fault, record) in faults.iter().zip(records) {
-            if let Some(error) = record.trouble {
+            if let Some(error) = record.error {
                 return Err(RunError::Plan(format!("{fault}: {error}")));
             }
         }

@@ -30,8 +30,8 @@ struct Call {
 }
 
 impl<'a> Traffic<'a> {
-    /// Sets the field `knew` of the acquire's hold and of each extension: the time at which the
-    /// client had replies from a majority of nodes.
+    /// Sets the field `majority_at` of the acquire's hold and of each extension: the time at which
+    /// the client had replies from a majority of nodes.
     pub(in crate::live) fn record_majority_times(&self, acquire: &mut Acquire) {
         let End::Granted(hold) = &mut acquire.end else { return };
         let majority = self.used_nodes() / 2 + 1;
@@ -39,20 +39,20 @@ impl<'a> Traffic<'a> {
         let grant = Call {
             client: acquire.client,
             resource: acquire.resource,
-            started: acquire.asked,
+            started: acquire.requested_at,
             ended: hold.at,
             valid_until: Some(hold.until),
         };
-        hold.knew = self.majority_replied_at(&grant, majority);
+        hold.majority_at = self.majority_replied_at(&grant, majority);
 
         for extension in &mut hold.extensions {
             let call = Call {
-                started: extension.asked,
+                started: extension.requested_at,
                 ended: extension.at,
                 valid_until: extension.until,
                 ..grant
             };
-            extension.knew = self.majority_replied_at(&call, majority);
+            extension.majority_at = self.majority_replied_at(&call, majority);
         }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! client --> proxy --> node --> proxy --> client
-//!        seen     at    answered     delivered
+//!        seen     at   replied_at    delivered
 //! ```
 
 use std::collections::HashMap;
@@ -18,7 +18,7 @@ use super::token_uses::TokenUse;
 use super::writes::{Write, is_set_nx};
 use crate::history::{Event, Process, ReplyKind, RequestKind, TokenName, What};
 use crate::live::observe::{Seen, Sighting};
-use crate::live::proxy::{Answer, Command, Fate, LoggedCommand};
+use crate::live::proxy::{Command, Fate, LoggedCommand, Reply};
 use crate::live::record::{Acquire, Content, End, Hold, client_of, history_index, nanos};
 
 /// The `fence` in a command's event, where 0 means unknown. The harness cannot tell which part of a
@@ -117,13 +117,13 @@ fn push_round_trip(
     };
     events.push(event(logged.seen, client, sent));
 
-    let Some(replied_at) = logged.answered else {
+    let Some(replied_at) = logged.replied_at else {
         let dropped_at = logged.at.unwrap_or(logged.seen);
         events.push(event(dropped_at, node, What::Dropped { message, answer: false }));
         return;
     };
 
-    let answered = classify_reply(logged.answer.as_ref());
+    let answered = classify_reply(logged.reply.as_ref());
     events.push(event(
         replied_at,
         node,
@@ -144,16 +144,16 @@ pub(super) fn event(at: Duration, process: Process, what: What) -> Event {
 
 /// Guesses from the reply whether a node accepted a command or script. Nil and 0 count as rejected,
 /// and so does an array whose first element is 0 or negative.
-pub(super) fn classify_reply(reply: Option<&Answer>) -> ReplyKind {
+pub(super) fn classify_reply(reply: Option<&Reply>) -> ReplyKind {
     match reply {
-        None | Some(Answer::Error(_)) => ReplyKind::Unknown,
-        Some(Answer::Nil | Answer::Integer(0)) => ReplyKind::Rejected,
+        None | Some(Reply::Error(_)) => ReplyKind::Unknown,
+        Some(Reply::Nil | Reply::Integer(0)) => ReplyKind::Rejected,
         // A script that returns several values usually puts its status first.
-        Some(Answer::Array(replies)) => match replies.first() {
-            Some(Answer::Integer(first)) if *first <= 0 => ReplyKind::Rejected,
+        Some(Reply::Array(replies)) => match replies.first() {
+            Some(Reply::Integer(first)) if *first <= 0 => ReplyKind::Rejected,
             Some(_) | None => ReplyKind::Accepted,
         },
-        Some(Answer::Status(_) | Answer::Integer(_) | Answer::Text(_) | Answer::Other) => {
+        Some(Reply::Status(_) | Reply::Integer(_) | Reply::Text(_) | Reply::Other) => {
             ReplyKind::Accepted
         }
     }
@@ -269,7 +269,7 @@ impl<'a> Interpreter<'a> {
     fn current_acquire(&self, logged: &LoggedCommand) -> Option<&'a Acquire> {
         self.acquires
             .iter()
-            .rfind(|acquire| acquire.client == logged.client && acquire.asked <= logged.seen)
+            .rfind(|acquire| acquire.client == logged.client && acquire.requested_at <= logged.seen)
     }
 }
 
@@ -281,7 +281,9 @@ const fn token_name(client: usize, acquire: u32) -> TokenName {
 
 /// Returns `true` if the harness was waiting for an extension of this lock at that time.
 fn is_extending(hold: &Hold, sent_at: Duration) -> bool {
-    hold.extensions.iter().any(|extension| (extension.asked..=extension.at).contains(&sent_at))
+    hold.extensions
+        .iter()
+        .any(|extension| (extension.requested_at..=extension.at).contains(&sent_at))
 }
 
 /// Returns `true` if a command is a *seal*: the second step of an acquire, which stores the lock's

@@ -16,7 +16,7 @@ use super::{Keys, Traffic};
 use crate::history::ReplyKind;
 use crate::live::judge::PIPE;
 use crate::live::observe::{Seen, Sighting};
-use crate::live::proxy::{Answer, LoggedCommand};
+use crate::live::proxy::{LoggedCommand, Reply};
 use crate::live::record::{Acquire, Content, End, Hold, Record};
 
 /// If a key vanishes at most this long before its computed expiry, it may simply have expired.
@@ -57,12 +57,12 @@ impl Traffic<'_> {
     ) -> Option<ForeignWrite> {
         let LoggedCommand { client, node, ref command, .. } = *logged;
         // If the key existed, `DEL` and `PEXPIRE` reply with 1, and `GETDEL` with its value.
-        let has_changed_key = matches!(logged.answer, Some(Answer::Integer(1) | Answer::Text(_)));
+        let has_changed_key = matches!(logged.reply, Some(Reply::Integer(1) | Reply::Text(_)));
         if self.tokenless_write(command).is_none() || !has_changed_key {
             return None;
         }
 
-        let at = logged.answered?;
+        let at = logged.replied_at?;
         let resource = self.resource_of(command)?;
         let Ownership { owner, since } = self.last_owner(intervals, node, resource, at)?;
         // Don't blame the client if the key may have been its own. It may have set the key after
@@ -123,8 +123,8 @@ impl Traffic<'_> {
         let mut commands =
             self.log.iter().filter(|logged| logged.client == client && logged.node == node);
         commands.any(|logged| {
-            logged.answered.is_some_and(|answered| time.contains(&answered))
-                && classify_reply(logged.answer.as_ref()) == ReplyKind::Accepted
+            logged.replied_at.is_some_and(|at| time.contains(&at))
+                && classify_reply(logged.reply.as_ref()) == ReplyKind::Accepted
                 && self.is_for_resource(logged, resource)
                 && self.token_in_command(&logged.command).is_some()
         })
@@ -178,7 +178,7 @@ impl Traffic<'_> {
             node: set.node,
             resource: self.resource_of(&set.command)?,
             owner: set.client,
-            during: set.at?..=self.next_poll(set.node, set.answered?)?,
+            during: set.at?..=self.next_poll(set.node, set.replied_at?)?,
             expiry: Some(set.at? + self.plan.ttl()),
         })
     }
@@ -199,7 +199,7 @@ impl Traffic<'_> {
             // Stop once a client other than the owner has taken the key. The key was free by then,
             // so later commands do not matter.
             if suspect.is_some() && logged.client != owner && has_taken_free_key(logged) {
-                gone_at = gone_at.min(logged.answered?);
+                gone_at = gone_at.min(logged.replied_at?);
                 break;
             }
             if !may_have_deleted(logged) {
@@ -207,7 +207,8 @@ impl Traffic<'_> {
             }
 
             let hold = latest_hold(logged, record);
-            let is_releasing = hold.and_then(|it| it.given_up).is_some_and(|at| at <= logged.seen);
+            let is_releasing =
+                hold.and_then(|it| it.release_requested_at).is_some_and(|at| at <= logged.seen);
             // Blame nobody if the owner may have deleted the key itself: it is releasing, or it has
             // no hold and may be cleaning up after a failed attempt.
             if logged.client == owner && (is_releasing || hold.is_none()) {
@@ -237,13 +238,13 @@ impl Traffic<'_> {
     /// command that was queued in a transaction, that is the time of the reply to `EXEC`.
     fn finished_at(&self, logged: &LoggedCommand) -> Option<Duration> {
         if !is_queued(logged) {
-            return logged.answered;
+            return logged.replied_at;
         }
 
         let connection = |it: &LoggedCommand| (it.client, it.node, it.connection);
         let mut later = self.log.iter().skip_while(|it| it.seen < logged.seen);
         let end = later.find(|it| connection(it) == connection(logged) && !is_queued(it));
-        end.unwrap_or(logged).answered
+        end.unwrap_or(logged).replied_at
     }
 
     /// Returns `true` if a fault of this node overlaps `time`. The record lists faults in the
@@ -273,17 +274,17 @@ struct Removal {
 }
 
 fn is_queued(logged: &LoggedCommand) -> bool {
-    matches!(&logged.answer, Some(Answer::Status(status)) if status == "QUEUED")
+    matches!(&logged.reply, Some(Reply::Status(status)) if status == "QUEUED")
 }
 
 fn has_taken_free_key(logged: &LoggedCommand) -> bool {
-    let is_accepted = classify_reply(logged.answer.as_ref()) == ReplyKind::Accepted;
+    let is_accepted = classify_reply(logged.reply.as_ref()) == ReplyKind::Accepted;
     is_accepted && !is_queued(logged) && is_set_nx(&logged.command)
 }
 
 fn may_have_deleted(logged: &LoggedCommand) -> bool {
     // Nil does not mean a rejection: it is also the reply of a script that returns nothing.
-    let is_refused = matches!(logged.answer, Some(Answer::Integer(0) | Answer::Error(_)));
+    let is_refused = matches!(logged.reply, Some(Reply::Integer(0) | Reply::Error(_)));
     let is_read = READS.iter().any(|name| logged.command.is(name));
     !is_refused && !is_read && !is_set_nx(&logged.command)
 }
@@ -291,7 +292,7 @@ fn may_have_deleted(logged: &LoggedCommand) -> bool {
 /// Returns the hold of the sender's latest acquire, if that had been granted before the command.
 fn latest_hold<'a>(logged: &LoggedCommand, record: &'a Record) -> Option<&'a Hold> {
     let mut acquires = record.acquires.iter();
-    let latest = acquires.rfind(|it| it.client == logged.client && it.asked <= logged.seen);
+    let latest = acquires.rfind(|it| it.client == logged.client && it.requested_at <= logged.seen);
     let Some(Acquire { end: End::Granted(hold), .. }) = latest else { return None };
     (hold.at <= logged.seen).then_some(hold)
 }
@@ -321,8 +322,8 @@ mod tests {
         let sizes = Sizes { nodes: 1, clients: 3, pace: Pace::Quick };
         let plan = Scenario::named("calm").expect("it is in the table").plan(1, sizes);
         let acquires = [0, 1].map(|client| {
-            let end = End::Granted(Hold { given_up: Some(ms(30)), ..Hold::default() });
-            Acquire { client, number: 1, resource: 0, asked: ms(0), end }
+            let end = End::Granted(Hold { release_requested_at: Some(ms(30)), ..Hold::default() });
+            Acquire { client, number: 1, resource: 0, requested_at: ms(0), end }
         });
         let record = Record { acquires: acquires.into(), ..Record::default() };
 
@@ -344,7 +345,7 @@ mod tests {
             let commands = [(10, (1, "SET k token-c1 NX", 1)), (30, release), (31, next)];
             let log = commands.map(|(at, (client, text, reply))| LoggedCommand {
                 client,
-                answer: Some(Answer::Integer(reply)),
+                reply: Some(Reply::Integer(reply)),
                 ..LoggedCommand::passed(ms(at), text)
             });
             let mut sightings = Vec::new();

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::{Keys, Traffic};
 use crate::live::observe::Sighting;
-use crate::live::record::Kept;
+use crate::live::record::KeyState;
 
 /// An interval in which all polls of a key showed the same state.
 pub(super) struct KeyInterval<'a> {
@@ -37,7 +37,7 @@ struct Role {
 
 impl<'a> Traffic<'a> {
     /// Returns the intervals in which the content of each key is certain.
-    pub(in crate::live) fn certain_intervals(&self) -> Vec<Kept> {
+    pub(in crate::live) fn certain_intervals(&self) -> Vec<KeyState> {
         // If no key was ever seen, nothing is certain: the client stores its locks under other
         // keys, so the polled keys only seem free.
         if self.key_kind == Keys::Absent {
@@ -62,7 +62,7 @@ impl<'a> Traffic<'a> {
 
             let gaps = all_gaps.get(&(node, resource)).map(Vec::as_slice).unwrap_or_default();
             for part in subtract(polled, gaps) {
-                certain.push(Kept { node, resource, during: part, content });
+                certain.push(KeyState { node, resource, during: part, content });
             }
         }
         certain
@@ -115,7 +115,7 @@ impl<'a> Traffic<'a> {
 
             // A command without a reply was lost with its node or its connection, so use the time
             // at which it was forwarded.
-            let finished_at = logged.answered.unwrap_or(forwarded_at);
+            let finished_at = logged.replied_at.unwrap_or(forwarded_at);
             let next_poll = self.next_poll(logged.node, finished_at).unwrap_or(Duration::MAX);
             all_gaps.entry((logged.node, resource)).or_default().push(forwarded_at..next_poll);
         }

@@ -203,15 +203,17 @@ mod tests {
             let mut log = Vec::new();
             let mut seen = Vec::new();
             for (client, value) in values.iter().enumerate() {
-                let asked = ms(100 * client as u64);
-                let end = End::Hung(asked);
-                acquires.push(Acquire { client, number: 1, resource: 0, asked, end });
+                let requested_at = ms(100 * client as u64);
+                let end = End::Hung(requested_at);
+                acquires.push(Acquire { client, number: 1, resource: 0, requested_at, end });
 
-                let sent = LoggedCommand::passed(asked, &command.replace('$', value));
+                let sent = LoggedCommand::passed(requested_at, &command.replace('$', value));
                 log.push(LoggedCommand { client, ..sent });
 
                 let key = Seen::Value { value: Vec::from(*value), remaining: None };
-                for (at, it) in [(asked + ms(10), key), (asked + ms(50), Seen::Nobody)] {
+                for (at, it) in
+                    [(requested_at + ms(10), key), (requested_at + ms(50), Seen::Nobody)]
+                {
                     seen.push(Sighting { node: 0, key: 0, at, until: at, since: at, seen: it });
                 }
             }

@@ -51,7 +51,7 @@ impl<'a> Scripts<'a> {
 
     fn release_of(&self, acquire: &Acquire) -> Option<Pattern<'a>> {
         let End::Granted(hold) = &acquire.end else { return None };
-        let (Some(began), Some((ended, true))) = (hold.given_up, hold.released) else {
+        let (Some(began), Some((ended, true))) = (hold.release_requested_at, hold.released) else {
             return None;
         };
 
@@ -115,10 +115,13 @@ mod tests {
         let ms = Duration::from_millis;
         let keys = ["lock".to_owned()];
         let plan = SCENARIOS[0].plan(1, Sizes { nodes: 1, clients: 2, pace: Pace::Quick });
-        let hold =
-            Hold { given_up: Some(ms(9)), released: Some((ms(11), true)), ..Hold::default() };
+        let hold = Hold {
+            release_requested_at: Some(ms(9)),
+            released: Some((ms(11), true)),
+            ..Hold::default()
+        };
         let end = End::Granted(hold);
-        let acquires = [Acquire { client: 0, number: 1, resource: 0, asked: ms(0), end }];
+        let acquires = [Acquire { client: 0, number: 1, resource: 0, requested_at: ms(0), end }];
 
         let passed = |text| LoggedCommand::passed(ms(10), text);
         let log = [

@@ -65,7 +65,9 @@ impl<'a> Traffic<'a> {
         let resource = self.resource_of(&logged.command)?;
         let token = self.token_in_command(&logged.command)?;
         let current = acquires.iter().rfind(|acquire| {
-            acquire.client == client && acquire.resource == resource && acquire.asked <= logged.seen
+            acquire.client == client
+                && acquire.resource == resource
+                && acquire.requested_at <= logged.seen
         })?;
 
         Some(TokenCommand {
@@ -75,7 +77,7 @@ impl<'a> Traffic<'a> {
             current_acquire: current.number,
             sent_at: logged.seen,
             // Without a reply, the best estimate is when the proxy forwarded the command.
-            run: logged.answered.or(logged.at),
+            run: logged.replied_at.or(logged.at),
         })
     }
 }

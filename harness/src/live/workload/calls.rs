@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::{FailedCall, Lease, Operation, Stopped, Worker};
 use crate::history::{TokenName, What};
-use crate::live::adapter::{AdapterError, Answer, Grant};
+use crate::live::adapter::{AdapterError, Grant, Reply};
 use crate::live::judge::HANG_TOLERANCE;
 use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
 use crate::live::record::{history_index, nanos};
@@ -112,7 +112,7 @@ impl Worker {
     fn finish_call<T>(
         &mut self,
         operation: Operation,
-        reply: Result<Answer<T>, AdapterError>,
+        reply: Result<Reply<T>, AdapterError>,
     ) -> Result<(Duration, Option<T>), Stopped> {
         let reply = reply.map_err(|error| self.abandon(&error))?;
         let at = self.to_run_time(reply.read);

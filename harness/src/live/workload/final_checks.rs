@@ -47,7 +47,7 @@ impl Worker {
         resource: usize,
         deadline: Duration,
     ) -> Demand {
-        let asked = self.now();
+        let requested_at = self.now();
         let mut granted = None;
         let mut last_error = String::new();
 
@@ -70,6 +70,13 @@ impl Worker {
             }
         }
 
-        Demand { client: self.client, resource, asked, due: deadline, granted, last: last_error }
+        Demand {
+            client: self.client,
+            resource,
+            requested_at,
+            due: deadline,
+            granted,
+            last: last_error,
+        }
     }
 }

@@ -117,7 +117,7 @@ impl Trial<'_> {
     async fn release_after_next_command(&self, hold: &Rule) {
         // Limit the wait, because the next command may never come: the client may have reconnected,
         // or may be waiting for the held reply first.
-        let _ = timeout(self.max_hold() / 4, hold.wait_struck(hold.struck() + 1)).await;
+        let _ = timeout(self.max_hold() / 4, hold.wait_hits(hold.hits() + 1)).await;
         hold.release();
     }
 

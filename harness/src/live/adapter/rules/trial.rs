@@ -6,8 +6,8 @@ use redis::FromRedisValue;
 
 use crate::live::PATIENCE;
 use crate::live::adapter::{
-    Adapter, AdapterCommand, AdapterError, Answer, Failure, FailureKind, Grant, Handle, Hello,
-    Init, Options, unique_name,
+    Adapter, AdapterCommand, AdapterError, Failure, FailureKind, Grant, Handle, Hello, Init,
+    Options, Reply, unique_name,
 };
 use crate::live::finding::{Excuse, Problem};
 use crate::live::node::{NodeError, ask};
@@ -54,8 +54,8 @@ pub(crate) enum Outcome {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RuleError {
     /// The rule is broken. If the lock library may be the cause, `bug` has the bug's effect
-    /// (`Problem`), and how long the machine would have to stall for a correct library to fail in the
-    /// same way (`Excuse`). `bug` is `None` if only the adapter can be the cause.
+    /// (`Problem`), and how long the machine would have to stall for a correct library to fail in
+    /// the same way (`Excuse`). `bug` is `None` if only the adapter can be the cause.
     #[error("{seen}")]
     Broken { seen: String, advice: &'static str, bug: Option<(Problem, Excuse)> },
     /// The nodes do not store the lock under the key that the adapter has declared. Contains the
@@ -120,8 +120,8 @@ impl RuleError {
     /// Describes this error as a bug in the library, or returns `None` if the library is not to
     /// blame.
     ///
-    /// The `Problem` is the effect of the bug. The `Excuse` is the shortest stall of the machine that
-    /// could cause the same error with a correct library.
+    /// The `Problem` is the effect of the bug. The `Excuse` is the shortest stall of the machine
+    /// that could cause the same error with a correct library.
     pub(crate) fn bug(&self) -> Option<(Problem, Excuse)> {
         match self {
             Self::Broken { bug, .. } => *bug,
@@ -351,7 +351,7 @@ fn ms(duration: Duration) -> f64 {
 /// The maximum number of attempts to acquire a lock with a short ttl.
 const SHORT_ATTEMPTS: usize = 5;
 
-type Reply<T> = Result<Answer<T>, AdapterError>;
+type CallResult<T> = Result<Reply<T>, AdapterError>;
 
 /// One process of the adapter.
 ///
@@ -383,15 +383,19 @@ impl Client {
         resource: &str,
         ttl: Duration,
         wait: Duration,
-    ) -> Reply<Grant> {
+    ) -> CallResult<Grant> {
         self.adapter.acquire(resource, ttl, wait, wait + self.reply_timeout).await
     }
 
-    pub(super) async fn try_extend(&mut self, handle: &Handle, ttl: Duration) -> Reply<Duration> {
+    pub(super) async fn try_extend(
+        &mut self,
+        handle: &Handle,
+        ttl: Duration,
+    ) -> CallResult<Duration> {
         self.adapter.extend(handle, ttl, self.reply_timeout).await
     }
 
-    pub(super) async fn try_release(&mut self, handle: &Handle) -> Reply<()> {
+    pub(super) async fn try_release(&mut self, handle: &Handle) -> CallResult<()> {
         self.adapter.release(handle, self.reply_timeout).await
     }
 

@@ -267,7 +267,7 @@ impl<'a> Rounds<'a> {
         );
         self.interception.stop_dropping();
 
-        if let Some(error) = records.iter().find_map(|record| record.trouble.clone()) {
+        if let Some(error) = records.iter().find_map(|record| record.error.clone()) {
             return Err(RunError::Plan(error));
         }
 

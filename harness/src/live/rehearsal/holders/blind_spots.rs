@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::{Hold, Holders, Token, names_key};
-use crate::live::proxy::{Answer, LoggedCommand};
+use crate::live::proxy::{LoggedCommand, Reply};
 use crate::live::rehearsal::guess::{Arguments, Role, Scripts, is_script};
 
 const REMEDY: &str = "can delete the next holder's lock. Give each acquire a new token, and \
@@ -138,7 +138,7 @@ impl Lock<'_> {
 
         let is_delete = |logged: &&LoggedCommand| {
             // A deletion that finds no key may be a test's cleanup, after a fault took the lock.
-            let has_found_no_key = matches!(logged.answer, Some(Answer::Integer(0)));
+            let has_found_no_key = matches!(logged.reply, Some(Reply::Integer(0)));
             let is_plain = logged.command.is("DEL") || logged.command.is("UNLINK");
             logged.seen >= first && is_plain && !has_found_no_key
         };
@@ -189,7 +189,7 @@ impl Lock<'_> {
     fn has_rival(&self, hold: &Hold<'_>, grants: &[&LoggedCommand]) -> bool {
         let scripts = self.commands.iter().filter(|it| hold.token.is_lost_before_acquire(it));
         let rivals = grants.iter().chain(scripts).filter(|rival| {
-            let is_during_hold = rival.answered.is_some_and(|at| hold.time.contains(&at));
+            let is_during_hold = rival.replied_at.is_some_and(|at| hold.time.contains(&at));
             is_during_hold && !rival.command.args().iter().any(|it| it == hold.token.argument)
         });
         self.has_majority(rivals.copied())
@@ -218,7 +218,7 @@ impl Token<'_> {
     fn is_lost_before_acquire(&self, logged: &LoggedCommand) -> bool {
         let is_eval = logged.command.is("EVAL") || logged.command.is("EVALSHA");
         let is_lost = self.stored.removals.iter().any(|removal| {
-            removal.node == logged.node && logged.answered >= Some(removal.between.start)
+            removal.node == logged.node && logged.replied_at >= Some(removal.between.start)
         });
 
         let script = logged.command.args().get(1);
@@ -230,10 +230,10 @@ impl Token<'_> {
 /// Returns `true` if a command is a successful `SET NX`. Scripts never count, because their replies
 /// could mean anything.
 fn is_grant(logged: &LoggedCommand) -> bool {
-    let LoggedCommand { command, answer, .. } = logged;
+    let LoggedCommand { command, reply, .. } = logged;
     let has_nx = command.args().iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"NX"));
-    (command.is("SET") && has_nx && matches!(answer, Some(Answer::Status(it)) if it == "OK"))
-        || (command.is("SETNX") && matches!(answer, Some(Answer::Integer(1))))
+    (command.is("SET") && has_nx && matches!(reply, Some(Reply::Status(it)) if it == "OK"))
+        || (command.is("SETNX") && matches!(reply, Some(Reply::Integer(1))))
 }
 
 /// Returns the value in `SET key value`.
@@ -284,11 +284,11 @@ mod tests {
             for (step, text) in (1..).zip(history.split("; ")) {
                 let at = ms(10 * step);
                 let (command, value) = text.split_once(" > ").unwrap_or((text, ""));
-                let (command, answer) = match command.strip_suffix(" = 0") {
-                    Some(command) => (command, Some(Answer::Integer(0))),
-                    None => (command, Some(Answer::Status("OK".to_owned()))),
+                let (command, reply) = match command.strip_suffix(" = 0") {
+                    Some(command) => (command, Some(Reply::Integer(0))),
+                    None => (command, Some(Reply::Status("OK".to_owned()))),
                 };
-                log.push(LoggedCommand { answer, ..LoggedCommand::passed(at, command) });
+                log.push(LoggedCommand { reply, ..LoggedCommand::passed(at, command) });
 
                 let seen = match value {
                     "" => continue,
@@ -362,8 +362,8 @@ mod tests {
             let (command, value) = text.split_once(" > ").unwrap_or((text, ""));
 
             for node in nodes.bytes().map(|digit| usize::from(digit - b'0')) {
-                let answer = Some(Answer::Status("OK".to_owned()));
-                log.push(LoggedCommand { node, answer, ..LoggedCommand::passed(sent_at, command) });
+                let reply = Some(Reply::Status("OK".to_owned()));
+                log.push(LoggedCommand { node, reply, ..LoggedCommand::passed(sent_at, command) });
 
                 let seen = match value {
                     "" => continue,

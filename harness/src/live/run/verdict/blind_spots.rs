@@ -215,7 +215,7 @@ fn is_validity_unmeasurable(
 
 /// Returns `true` if the client released the lock only when its lease had ended, or was about to.
 fn was_held_until_expiry(hold: &Hold, ttl: Duration) -> bool {
-    let Some(released_at) = hold.given_up else { return false };
+    let Some(released_at) = hold.release_requested_at else { return false };
     let expiry = hold.max_until();
 
     // A client may report the loss, and so end its hold, a little before the lease ends.
@@ -235,8 +235,8 @@ fn critical_spans(
     let earliest_expiry = recorded_expiry.saturating_sub(scale.of(PIPE));
 
     let last_call = match hold.extensions.last() {
-        Some(extension) => extension.asked..extension.at,
-        None => acquire.asked..hold.at,
+        Some(extension) => extension.requested_at..extension.at,
+        None => acquire.requested_at..hold.at,
     };
     // Begin the first span one ttl before the expiry, which is when the attempt that set the keys
     // began. The call may have made many earlier attempts, which do not matter.
@@ -256,17 +256,28 @@ fn overlaps_stall(span: &Range<Duration>, stalls: &[Range<Duration>], limit: Dur
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::live::record::{Content, End, Kept};
+    use crate::live::record::{Content, End, KeyState};
 
     #[test]
     fn a_hold_proves_nothing_after_a_lag_at_either_end_or_a_late_fault() {
         let ms = Duration::from_millis;
-        let hold = Hold { at: ms(100), until: ms(590), given_up: Some(ms(600)), ..Hold::default() };
+        let hold = Hold {
+            at: ms(100),
+            until: ms(590),
+            release_requested_at: Some(ms(600)),
+            ..Hold::default()
+        };
         let end = End::Granted(hold);
         let record = Record {
             ttl: ms(500),
-            acquires: vec![Acquire { client: 0, number: 1, resource: 0, asked: ms(90), end }],
-            kept: vec![Kept {
+            acquires: vec![Acquire {
+                client: 0,
+                number: 1,
+                resource: 0,
+                requested_at: ms(90),
+                end,
+            }],
+            kept: vec![KeyState {
                 node: 0,
                 resource: 0,
                 during: ms(200)..ms(900),

@@ -65,7 +65,7 @@ fn last_client_error(outputs: &[Output]) -> Option<&String> {
 /// Checks that each fault was injected, and had its intended effect.
 fn ineffective_fault(run: &FinishedRun<'_>) -> Option<Doubt> {
     for (fault, injected) in run.plan.faults.iter().zip(&run.record.faults) {
-        if let Some(injection_error) = &injected.trouble {
+        if let Some(injection_error) = &injected.error {
             return Some(Doubt::other(format!("{fault}: {injection_error}")));
         }
 

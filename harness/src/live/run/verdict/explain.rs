@@ -220,6 +220,6 @@ fn relies_on_whole_ttl(hold: &Hold, ttl: Duration) -> bool {
 /// Returns `true` if the lock was still held at this time, with at most half a ttl left.
 fn is_late_in_lease(at: Duration, hold: &Hold, ttl: Duration) -> bool {
     let halfway = hold.max_until().saturating_sub(ttl / 2);
-    let end = hold.given_up.unwrap_or(hold.until);
+    let end = hold.release_requested_at.unwrap_or(hold.until);
     (halfway..end).contains(&at)
 }

@@ -11,7 +11,7 @@ use crate::check::Invariant;
 use crate::history::{Event, ReplyKind, RequestKind, What};
 use crate::live::finding::Finding;
 use crate::live::judge::PIPE;
-use crate::live::record::{Acquire, Hold, Kept, Record};
+use crate::live::record::{Acquire, Hold, KeyState, Record};
 
 /// Returns a hint if `finding` was caused by a holder that deleted its own keys after a failed
 /// extension. `traffic` has the events of all commands in the run.
@@ -70,7 +70,7 @@ impl Holder<'_> {
         }
         let failed = hold.extensions.iter().find(|extension| !extension.has_succeeded())?;
 
-        let mut deletions = self.releases_since(failed.asked, traffic);
+        let mut deletions = self.releases_since(failed.requested_at, traffic);
         // Ignore deletions after `at`, and those close to the end of the validity, which may come
         // from the client's expiry timer.
         deletions.retain(|it| it.ran_at <= at && it.ran_at + PIPE < hold.max_until());
@@ -131,7 +131,7 @@ impl Holder<'_> {
     }
 
     /// Returns the states of the lock's key on `node`, in order of time.
-    fn states(&self, node: usize) -> impl Iterator<Item = &Kept> {
+    fn states(&self, node: usize) -> impl Iterator<Item = &KeyState> {
         self.record.key_states(node).filter(|it| it.resource == self.acquire.resource)
     }
 }
@@ -180,7 +180,8 @@ mod tests {
         gone_at: [u64; 3],
     }
 
-    const FAILED: Extension = Extension { asked: ms(200), at: ms(310), until: None, knew: None };
+    const FAILED: Extension =
+        Extension { requested_at: ms(200), at: ms(310), until: None, majority_at: None };
     const DELETES: Option<(u8, u64, ReplyKind)> = Some((0, 300, ReplyKind::Accepted));
     const MISSES: Option<(u8, u64, ReplyKind)> = Some((0, 300, ReplyKind::Rejected));
     const GUILTY: Case =
@@ -192,7 +193,7 @@ mod tests {
             let first = Hold {
                 at: ms(100),
                 until: ms(590),
-                knew: Some(ms(100)),
+                majority_at: Some(ms(100)),
                 extensions,
                 lost: self.lost,
                 ..Hold::default()
@@ -202,15 +203,20 @@ mod tests {
                 client,
                 number: 1,
                 resource: 0,
-                asked: hold.at,
+                requested_at: hold.at,
                 end: End::Granted(hold),
             });
 
             let key = Content::Key { client: 0, acquire: 1, last: ms(99) };
             let mut kept = Vec::new();
             for (node, at) in self.gone_at.into_iter().enumerate() {
-                kept.push(Kept { node, resource: 0, during: ms(100)..ms(at - 4), content: key });
-                kept.push(Kept {
+                kept.push(KeyState {
+                    node,
+                    resource: 0,
+                    during: ms(100)..ms(at - 4),
+                    content: key,
+                });
+                kept.push(KeyState {
                     node,
                     resource: 0,
                     during: ms(at)..ms(600),
@@ -287,7 +293,7 @@ mod tests {
     #[test]
     fn a_client_is_not_blamed_for_keys_that_went_in_another_way() {
         let extended = Extension { until: Some(ms(690)), ..FAILED };
-        let later = Extension { asked: ms(305), ..FAILED };
+        let later = Extension { requested_at: ms(305), ..FAILED };
         let by_rival = Some((1, 300, ReplyKind::Accepted));
         let by_timer = Some((0, 575, ReplyKind::Accepted));
         for (why, case) in [
