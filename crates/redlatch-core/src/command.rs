@@ -76,7 +76,7 @@ impl CommandId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Question {
     token: Token,
-    kind: Kind,
+    pub(crate) kind: Kind,
     round: u32,
 }
 

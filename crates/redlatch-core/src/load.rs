@@ -94,6 +94,7 @@ pub fn has_met_outage<E>(session: &Session<E>, scope_of: impl Fn(&E) -> Scope) -
         Response::Accepted
         | Response::Rejected { .. }
         | Response::Quarantined { .. }
+        | Response::OnProbation
         | Response::Pending => false,
     };
     2 * session.responses().filter(is_unavailable).count() >= session.responses().len()

@@ -28,6 +28,9 @@ pub enum Vote {
         /// The time until the node votes again.
         remaining: Duration,
     },
+    /// The node has lost the key of a held lock, and the client is repairing it. Whatever the node
+    /// replies, it does not vote until a later renewal has succeeded.
+    OnProbation,
     /// The node could not be reached, or replied with an error. The string is the reason, without
     /// credentials or tokens.
     Failed(String),
@@ -49,6 +52,7 @@ impl Vote {
             Response::Accepted => Self::Accepted,
             Response::Rejected { remaining } => Self::Rejected { remaining },
             Response::Quarantined { remaining } => Self::Quarantined { remaining },
+            Response::OnProbation => Self::OnProbation,
             Response::Failed(error) => Self::Failed(redact(&error.to_string())),
             Response::Overdue | Response::Pending => Self::NoAnswer,
         }
@@ -87,6 +91,7 @@ impl fmt::Display for Vote {
             Self::Quarantined { remaining } => {
                 write!(f, "quarantined, votes in {}", Human(*remaining))
             }
+            Self::OnProbation => f.write_str("on probation, because it had lost the key"),
             Self::Failed(error) => f.write_str(error),
             Self::NoAnswer => f.write_str("no answer yet"),
         }

@@ -418,6 +418,25 @@ fn work_checks_its_lock() {
 }
 
 #[test]
+fn a_failed_extension_names_a_node_on_probation() {
+    let world = World::of(3);
+    world.run(async {
+        let options = Options::new(60 * SECOND).renew_up_to(3600 * SECOND);
+        let guard = world.client().acquire("report", options).await.unwrap();
+        world.sleep(SECOND).await;
+        world.flush_node(2);
+        while world.tokens("report").len() < 3 {
+            world.sleep(SECOND).await;
+        }
+
+        world.fault(1, Fault::Silent);
+        let error = guard.extend().await.unwrap_err();
+        let votes: Vec<_> = error.votes().unwrap().iter().map(|(_, vote)| vote).collect();
+        assert_eq!(votes, [&Vote::Accepted, &Vote::NoAnswer, &Vote::OnProbation], "{error}");
+    });
+}
+
+#[test]
 fn neither_a_check_nor_the_mark_of_a_job_counts_a_node_on_probation() {
     // The first renewal repairs node 2. Node 1 then loses the key before the second.
     let lose_two = async |world: &World| {

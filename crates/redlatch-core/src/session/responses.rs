@@ -21,6 +21,9 @@ pub enum Response<E = ()> {
         /// The time until the node votes again.
         remaining: Duration,
     },
+    /// The node has lost the key of the held lock, and was sent a repair. Whatever it replies, it
+    /// does not vote until a later renewal has succeeded (R22).
+    OnProbation,
     /// The driver reported this error: the transport failed, or the node's reply was an error or
     /// was not understood.
     Failed(E),
@@ -50,6 +53,7 @@ impl<E> Response<E> {
             Self::Accepted => Response::Accepted,
             Self::Rejected { remaining } => Response::Rejected { remaining: *remaining },
             Self::Quarantined { remaining } => Response::Quarantined { remaining: *remaining },
+            Self::OnProbation => Response::OnProbation,
             Self::Failed(error) => Response::Failed(error),
             Self::Overdue => Response::Overdue,
             Self::Pending => Response::Pending,
@@ -178,6 +182,29 @@ impl<E> Responses<E> {
         }
     }
 
+    /// Returns whether the node has voted for the lock in the latest attempt or extension, or
+    /// `None` if that is still open.
+    pub(crate) fn has_voted_for(&self, node: NodeId, now: Instant) -> Option<bool> {
+        // An adopted lease has no votes before its first extension.
+        self.question?;
+
+        // Do not use `most_informative`. The slowest node's rejection of an earlier attempt would
+        // count against the attempt that was granted.
+        match self.latest(node, now) {
+            // A late acceptance of an extension changes nothing. Otherwise a node that always
+            // replies too late would stop and resume voting with each renewal.
+            Response::Accepted if now >= self.due && self.is_about_extension() => None,
+            Response::Accepted => Some(true),
+            Response::Pending if !self.is_hung(node, now) => None,
+            Response::Rejected { .. }
+            | Response::Quarantined { .. }
+            | Response::OnProbation
+            | Response::Failed(_)
+            | Response::Overdue
+            | Response::Pending => Some(false),
+        }
+    }
+
     /// Returns `true` if the node has not responded for a node timeout. Returns `false` if an error
     /// is recorded for the node, because that error explains more than a timeout.
     fn is_hung(&self, node: NodeId, now: Instant) -> bool {
@@ -189,5 +216,9 @@ impl<E> Responses<E> {
 
     fn is_about(&self, question: &Question) -> bool {
         self.question.is_some_and(|latest| latest.is_same_call(question))
+    }
+
+    fn is_about_extension(&self) -> bool {
+        self.question.is_some_and(|latest| latest.kind == Kind::Extend)
     }
 }

@@ -64,7 +64,9 @@ pub(super) fn report_responses(this: &Loop, session: &Session<JsValue>, is_lates
             Response::Rejected { remaining } => (remaining, None),
             Response::Quarantined { remaining } => (Some(remaining), None),
             Response::Failed(failure) => (None, Some(failure)),
-            Response::Accepted | Response::Overdue | Response::Pending => (None, None),
+            Response::Accepted | Response::OnProbation | Response::Overdue | Response::Pending => {
+                (None, None)
+            }
         };
         let failure = failure.unwrap_or(&none);
         this.response(Answer::of(&response) as u32, or_negative(remaining), failure);

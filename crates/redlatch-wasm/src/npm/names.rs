@@ -79,6 +79,8 @@ pub enum Answer {
     Failed,
     /// The node has not replied in time.
     Overdue,
+    /// The node has lost the key, and does not vote yet after its repair.
+    OnProbation,
 }
 
 impl Answer {
@@ -87,6 +89,7 @@ impl Answer {
             Response::Accepted => Self::Accepted,
             Response::Rejected { .. } => Self::Rejected,
             Response::Quarantined { .. } => Self::Quarantined,
+            Response::OnProbation => Self::OnProbation,
             Response::Failed(_) => Self::Failed,
             Response::Overdue => Self::Overdue,
             Response::Pending => Self::Pending,

@@ -515,7 +515,9 @@ fn count_votes(session: &Session, stale_acceptances: NodeSet) -> Tally {
                 votes.unknown.insert(node);
                 votes.quarantined.insert(node);
             }
-            Response::Failed(()) | Response::Overdue => votes.unknown.insert(node),
+            Response::OnProbation | Response::Failed(()) | Response::Overdue => {
+                votes.unknown.insert(node);
+            }
             Response::Pending if stale_acceptances.contains(node) => votes.accepted.insert(node),
             Response::Pending => {}
         }

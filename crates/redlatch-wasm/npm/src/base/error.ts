@@ -8,10 +8,11 @@ export interface Vote {
     /**
      * `accepted`: the node applied the command. `rejected`: another client has the lock there, or
      * the lock has expired. `quarantined`: the node is new or may have forgotten locks, and does
-     * not vote yet. `failed`: it could not be reached, or replied with an error. `silent`: it had
-     * not replied when the outcome was decided.
+     * not vote yet. `probation`: it has lost the key of a held lock, and does not vote until the
+     * client has repaired it, and a later renewal has succeeded. `failed`: it could not be reached,
+     * or replied with an error. `silent`: it had not replied when the outcome was decided.
      */
-    readonly vote: "accepted" | "rejected" | "quarantined" | "failed" | "silent";
+    readonly vote: "accepted" | "rejected" | "quarantined" | "probation" | "failed" | "silent";
     /**
      * For `rejected`, the ms until the node's key expires, if the node reported that. For
      * `quarantined`, the ms until the node votes again.
@@ -234,6 +235,8 @@ export function quoted(names: readonly string[]): string {
 
 /** Formats a vote for a message, such as `redis-2 rejected (for 1.5 s)`. */
 function voteText({ node, vote, remaining, error }: Vote): string {
+    if (vote === "probation") return `${node} is on probation (it had lost the key)`;
+
     const detail =
         error === undefined
             ? remaining !== undefined && `for ${duration(remaining)}`

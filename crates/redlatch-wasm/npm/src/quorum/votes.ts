@@ -19,6 +19,7 @@ const VOTES: Record<Answer, Vote["vote"]> = {
     [Answer.Accepted]: "accepted",
     [Answer.Rejected]: "rejected",
     [Answer.Quarantined]: "quarantined",
+    [Answer.OnProbation]: "probation",
     [Answer.Failed]: "failed",
     [Answer.Overdue]: "failed",
 };
