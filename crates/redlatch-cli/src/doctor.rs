@@ -62,7 +62,7 @@ struct Diagnostic<'a> {
 pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
     let mut settings = Settings::load(&args.common)?.with_ttl(args.ttl);
     // The report has this warning.
-    settings.eviction_log = None;
+    settings.node_log = None;
     let report = settings.connect().await?.check_health(settings.options()).await?;
     let diagnostics = diagnostics(&report, settings.is_local());
 

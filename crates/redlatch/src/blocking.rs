@@ -405,6 +405,13 @@ impl Guard {
         self.0.is_at_risk()
     }
 
+    /// Returns the names of the nodes that do not vote for this lock. See
+    /// [`crate::Guard::non_voting_nodes`].
+    #[must_use]
+    pub fn non_voting_nodes(&self) -> Vec<&str> {
+        self.0.non_voting_nodes()
+    }
+
     /// Returns a view of the lease, for other threads.
     #[must_use]
     pub fn view(&self) -> LeaseView {

@@ -70,11 +70,12 @@ pub const BUCKETS: [f64; 20] = [
 ];
 
 /// All metrics.
-pub const ALL: [Metric; 15] = [
+pub const ALL: [Metric; 16] = [
     ACQUIRES,
     ACQUIRE_DURATION,
     RETRIES,
     HELD,
+    DEGRADED,
     HOLD_DURATION,
     RENEWALS,
     AT_RISK,
@@ -123,6 +124,13 @@ pub(crate) const HELD: Metric = Metric {
     kind: Kind::Gauge,
     labels: &[],
     help: "Locks that are held now",
+};
+
+pub(crate) const DEGRADED: Metric = Metric {
+    name: "redlatch_degraded_locks",
+    kind: Kind::Gauge,
+    labels: &[],
+    help: "Held locks that lack the vote of a node",
 };
 
 pub(crate) const WINDOW_SIZE: Metric = Metric {

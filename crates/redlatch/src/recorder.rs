@@ -30,6 +30,7 @@ mod on {
         acquire_duration: Vec<Histogram>,
         retries: Vec<Counter>,
         held: Gauge,
+        degraded: Gauge,
         window_size: Gauge,
         queued: Gauge,
         hold_duration: Vec<Histogram>,
@@ -49,6 +50,7 @@ mod on {
                 acquire_duration: histograms(&table::ACQUIRE_DURATION),
                 retries: counters(&table::RETRIES, ""),
                 held: Gauge::new(&table::HELD, &Labels::new()),
+                degraded: Gauge::new(&table::DEGRADED, &Labels::new()),
                 window_size: Gauge::new(&table::WINDOW_SIZE, &Labels::new()),
                 queued: Gauge::new(&table::QUEUED, &Labels::new()),
                 hold_duration: histograms(&table::HOLD_DURATION),
@@ -146,6 +148,8 @@ mod on {
         /// tries. Only the commands of such a lock are recorded.
         is_internal: bool,
         is_at_risk: bool,
+        /// Whether the gauge `degraded` counts this lock. Set only while `held_since` is.
+        is_degraded: bool,
         /// For each node, the number of in-flight commands of each kind.
         in_flight: [[u16; COMMANDS]; MAX_NODES],
     }
@@ -163,6 +167,7 @@ mod on {
                 held_since: None,
                 was_held: false,
                 is_at_risk: false,
+                is_degraded: false,
                 in_flight: [[0; COMMANDS]; MAX_NODES],
             }
         }
@@ -233,6 +238,14 @@ mod on {
             }
         }
 
+        /// Records whether the lock lacks the vote of a node.
+        pub(crate) fn set_degraded(&mut self, is_degraded: bool) {
+            if is_degraded != self.is_degraded && self.held_since.is_some() {
+                self.is_degraded = is_degraded;
+                self.client.degraded.add(if is_degraded { 1.0 } else { -1.0 });
+            }
+        }
+
         fn acquire_ended(&mut self, outcome: usize) {
             if let Some(since) = self.acquiring_since.take() {
                 count(&self.client.acquires, outcome);
@@ -242,6 +255,7 @@ mod on {
 
         /// Records the end of the hold and its duration. Does nothing if the lock was not held.
         pub(crate) fn ended(&mut self, end: End) {
+            self.set_degraded(false);
             if let Some(since) = self.held_since.take() {
                 self.client.held.add(-1.0);
                 time(&self.client.hold_duration, end as usize, since);
@@ -278,6 +292,7 @@ mod on {
 
     impl Drop for LockMetrics {
         fn drop(&mut self) {
+            self.set_degraded(false);
             if self.held_since.is_some() {
                 self.client.held.add(-1.0);
             }
@@ -430,6 +445,7 @@ mod off {
 
         pub(crate) fn record_as_grant(&mut self, _: Instant) {}
         pub(crate) fn event(&mut self, _: &Event) {}
+        pub(crate) fn set_degraded(&mut self, _: bool) {}
         pub(crate) fn ended(&mut self, _: End) {}
         pub(crate) fn sent(&mut self, _: &Command) {}
         pub(crate) fn replied(&mut self, _: Instant, _: &CommandId, _: &Op, _: &Reply) {}

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use redlatch::metrics::{ALL, Kind};
-use redlatch::{Error, Loss, Options, Redlatch};
+use redlatch::{Error, Loss, Options, Redlatch, Vote};
 use redlatch_core::wire::{ACQUIRE, EXTEND};
 use redlatch_tests::{Cluster, Fault, Owner, Then, eventually, in_virtual_time, unique_resource};
 
@@ -243,6 +243,68 @@ fn a_lock_that_was_held_for_as_long_as_it_may_be_is_lost_by_that() {
         let seen = recorder.scrape();
         assert_eq!(seen.value("redlatch_lost_total", &[]), 1.0);
         assert!(seen.value("redlatch_renewals_total", &[("outcome", "extended")]) >= 1.0);
+    });
+}
+
+#[test]
+fn a_lock_is_degraded_until_its_node_has_passed_its_probation() {
+    in_virtual_time(async {
+        let (nodes, redlatch, recorder) = measured(3).await;
+        let options = Options::new(Duration::from_secs(6)).renew_up_to(FOREVER);
+        let guard = nodes.granted(redlatch.acquire("job", options)).await;
+        let degraded = || recorder.scrape().value("redlatch_degraded_locks", &[]);
+        assert_eq!(degraded(), 0.0);
+
+        for (server, proxy) in nodes.servers.iter().zip(&nodes.proxies) {
+            server.command(&["DEL", "job"]);
+            nodes.taken("job").await;
+            assert_eq!(degraded(), 1.0, "a repair alone gives no vote");
+            assert_eq!(guard.non_voting_nodes(), [proxy.addr().to_string()]);
+            becomes(&recorder, "redlatch_degraded_locks", &[], 0.0).await;
+        }
+
+        // A second node fails during a probation.
+        nodes.servers[2].command(&["DEL", "job"]);
+        nodes.taken("job").await;
+        nodes.proxies[1].cut();
+        let error = ends(guard.extend()).await.expect_err("only one node votes");
+        let votes = error.votes().expect("the lock is at risk");
+        assert_eq!(votes.iter().last().map(|(_, vote)| vote), Some(&Vote::OnProbation), "{error}");
+        assert!(error.to_string().contains("on probation"), "{error}");
+
+        assert_eq!(degraded(), 1.0);
+        ends(guard.lost()).await;
+        becomes(&recorder, "redlatch_degraded_locks", &[], 0.0).await;
+    });
+}
+
+#[test]
+fn a_lock_without_a_hung_node_is_degraded_until_it_ends_in_any_way() {
+    in_virtual_time(async {
+        let (nodes, redlatch, recorder) = measured(3).await;
+        nodes.servers[0].pause();
+        let options = Options::new(FOREVER).node_timeout(IMPATIENT);
+        let semaphore = redlatch.semaphore("exports", 2).expect("two permits");
+        let permit = ends(semaphore.acquire(options.clone())).await.expect("two nodes");
+        let acquire = async |name: &str| {
+            ends(redlatch.acquire(name, options.clone())).await.expect("two nodes")
+        };
+        let (released, dropped) = (acquire("released").await, acquire("dropped").await);
+        let (handed_over, revoked) = (acquire("handed over").await, acquire("revoked").await);
+        let counts = async |count| becomes(&recorder, "redlatch_degraded_locks", &[], count).await;
+
+        counts(5.0).await;
+        ends(released.release()).await.expect("two nodes");
+        counts(4.0).await;
+        drop(dropped);
+        counts(3.0).await;
+        handed_over.into_parts().expect("it is held");
+        counts(2.0).await;
+        nodes.servers[1].command(&["DEL", "revoked"]);
+        ends(revoked.extend()).await.expect_err("only one node has the key");
+        counts(1.0).await;
+        drop(permit);
+        counts(0.0).await;
     });
 }
 

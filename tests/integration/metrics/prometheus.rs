@@ -132,22 +132,30 @@ async fn prometheus_answers_all_that_the_dashboard_asks() {
         .await;
     };
     shows(0.0).await;
+    let held = servers.granted(redlatch.acquire("held", endless())).await;
+    let (_, alerts) =
+        include_str!("../../../docs/metrics.md").split_once("```text\n").expect("the alerts");
+    let alerts_fire = async |counts: [usize; 4]| {
+        for (alert, count) in alerts.lines().zip(counts) {
+            eventually(alert, async || {
+                let answer = prometheus.query(&alert.replace("5m", "10s")).await;
+                answer.is_ok_and(|answer| {
+                    answer["data"]["result"].as_array().map(Vec::len) == Some(count)
+                })
+            })
+            .await;
+        }
+    };
+    alerts_fire([0; 4]).await;
+
     servers[0].kill();
     shows(1.0).await;
 
-    // Of the alerts in docs/metrics.md, only the last fires, and for one node.
-    let (_, alerts) =
-        include_str!("../../../docs/metrics.md").split_once("```text\n").expect("the alerts");
-    for (alert, count) in alerts.lines().zip([0, 0, 1]) {
-        eventually(alert, async || {
-            let answer = prometheus.query(&alert.replace("5m", "10s")).await;
-            answer.is_ok_and(|answer| {
-                answer["data"]["result"].as_array().map(Vec::len) == Some(count)
-            })
-        })
-        .await;
-    }
+    // Of the alerts in docs/metrics.md, only those for a failing node and a degraded lock fire.
+    ends(held.extend()).await.expect("two nodes");
+    alerts_fire([0, 0, 1, 1]).await;
 
+    drop(held);
     work.abort();
     exporter.abort();
     ends(redlatch.shutdown()).await;

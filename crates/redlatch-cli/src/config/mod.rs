@@ -52,8 +52,8 @@ pub(crate) struct Settings {
     no_fence: bool,
     /// Whether to take a shared lock. Only `--shared` sets this; the file has no such key.
     pub(crate) is_shared: bool,
-    /// Where to warn of a node that may evict keys, or `None` for no such warning.
-    pub(crate) eviction_log: Option<Log>,
+    /// Where to warn of a node that may evict keys or does not vote, or `None` for no such warning.
+    pub(crate) node_log: Option<Log>,
     /// The configuration file that was read, or `None` if there is none.
     pub(crate) path: Option<PathBuf>,
 }
@@ -89,9 +89,9 @@ impl Settings {
         let settings = Self::merge(flags, file)?;
         log.info(settings.origin());
 
-        // Cron mails any output, and would repeat this warning for each run.
+        // Cron mails any output, and would repeat these warnings for each run.
         let is_watched = log == Log::Verbose || io::stderr().is_terminal();
-        Ok(Self { eviction_log: is_watched.then_some(log), ..settings })
+        Ok(Self { node_log: is_watched.then_some(log), ..settings })
     }
 
     /// Returns a message if `REDLATCH_KEY_PREFIX` contradicts the key prefix, and no flag decides.
@@ -215,10 +215,10 @@ impl Settings {
     /// Translates the settings for the library's client builder. `settings_log` gets the warnings
     /// of [`Self::client_with_warnings`].
     fn builder(&self, settings_log: Option<Log>) -> Builder {
-        let eviction_log = self.eviction_log;
+        let node_log = self.node_log;
         let mut builder = Redlatch::builder()
             .first_wait(WAIT_FOR_ALL_NODES)
-            .on_diagnostic(move |it| warn_of(it, eviction_log, settings_log));
+            .on_diagnostic(move |it| warn_of(it, node_log, settings_log));
         for NodeAddress { name, url } in &self.nodes {
             builder = match name {
                 Some(name) => builder.named_node(name.as_str(), url),
@@ -287,8 +287,8 @@ impl Settings {
 }
 
 /// Writes a diagnostic to the log for its kind. Other problems are left to `doctor`.
-fn warn_of(diagnostic: &Diagnostic, eviction_log: Option<Log>, settings_log: Option<Log>) {
-    match (&diagnostic.problem, eviction_log, settings_log) {
+fn warn_of(diagnostic: &Diagnostic, node_log: Option<Log>, settings_log: Option<Log>) {
+    match (&diagnostic.problem, node_log, settings_log) {
         (Problem::Evicts { .. }, Some(log), _) => {
             log.warn(format_args!("{diagnostic}; {}", diagnostic.problem.hint()));
         }

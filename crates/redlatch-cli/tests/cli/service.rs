@@ -8,8 +8,8 @@ use redlatch_tests::Cluster;
 use rustix::process::Signal;
 
 use crate::support::{
-    REDLATCH, Running, SHORT_TTL, ended, eventually, is_free, program, redlatch, run, start,
-    start_script, started,
+    REDLATCH, Running, SHORT_TTL, ended, eventually, holders, is_free, program, redlatch, run,
+    start, start_script, started,
 };
 
 /// Returns a script that starts a worker and a daemon, and then runs the shell code `ending`.
@@ -68,6 +68,22 @@ fn a_standby_says_once_when_each_outage_begins_and_ends() {
     node.command(&["CONFIG", "SET", "maxmemory", "0"]);
     expect("the nodes can be used again");
     expect("elected");
+}
+
+#[test]
+fn a_leader_says_when_the_next_node_may_be_restarted() {
+    let cluster = Cluster::start(3);
+    let mut leader = start_with_log(&cluster, &format!("lead --ttl {SHORT_TTL}"), "exec cat");
+    wait_for_log(&mut leader, "elected");
+    eventually("all nodes have the key", || holders(&cluster, "job") == 3);
+
+    // The lock would not survive the second restart if that came too early.
+    for node in [&cluster[0], &cluster[1]] {
+        node.restart();
+        let lacks = format!("lock job lacks the vote of {}; reboot no other node", node.addr());
+        assert_eq!(leader.line(), format!("redlatch: {lacks}"));
+        assert_eq!(leader.line(), "redlatch: all nodes vote for lock job again");
+    }
 }
 
 #[test]

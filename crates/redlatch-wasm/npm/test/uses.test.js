@@ -1,13 +1,13 @@
 // What people use locks for, on real servers, as far as the conformance table cannot say it.
 import assert from "node:assert/strict";
-import { subscribe } from "node:diagnostics_channel";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { getEventListeners } from "node:events";
 import { test } from "node:test";
 import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, announce, holder, ioredis, lead, once, revoke } from "redlatch";
 import { FakeRedlatch } from "redlatch/testing";
 import { taken, useServers } from "../../../../tests/kit/fleet.js";
-import { until } from "../../../../tests/kit/processes.js";
-import { freezeTime, useVirtualTime } from "../../../../tests/kit/time.js";
+import { rejection, until } from "../../../../tests/kit/processes.js";
+import { block, freezeTime, useVirtualTime } from "../../../../tests/kit/time.js";
 import "./installed.js";
 
 useVirtualTime();
@@ -67,6 +67,55 @@ test("neither a check nor the mark of a job counts a node on probation", async (
     assert.equal(await lock.check(), 0);
 
     await assert.rejects(once(client(), "marked", 1, TTL, () => loseTwo("marked@1")), LostError);
+});
+
+/** Collects the `degraded` events of one lock until the test ends. */
+function degradedEvents(t, name) {
+    const events = [];
+    const note = ({ resources, nodes, locks }) => resources[0] === name && events.push({ nodes, locks });
+    subscribe("redlatch:degraded", note);
+    t.after(() => unsubscribe("redlatch:degraded", note));
+    return events;
+}
+
+test("a lock is degraded until its node has passed its probation, which errors name", async (t) => {
+    const events = degradedEvents(t, "leader");
+    const connections = servers.map((server) => server.connect());
+    const redlatch = new Redlatch(connections.map((connection) => ioredis(connection)));
+    const lock = await redlatch.acquire("leader", 9000, { renewUpTo: 10 * TTL });
+    await taken(servers, "leader");
+
+    await servers[0].client.del("leader");
+    await until("it votes again", () => events.length === 2);
+    await servers[2].client.del("leader");
+    await until("it is on probation", () => events.length === 3);
+    connections[1].disconnect();
+    const error = await rejection(lock.extend());
+    await lock.release();
+
+    assert.equal(error.name, "AtRiskError");
+    assert.deepEqual(error.votes.slice(1).map(({ vote }) => vote), ["failed", "probation"]);
+    assert.match(error.message, /is on probation/);
+    const [first, , last] = error.votes.map(({ node }) => ({ nodes: [node], locks: 1 }));
+    const none = { nodes: [], locks: 0 };
+    assert.deepEqual(events, [first, none, last, none]);
+});
+
+test("a reply that waits for a blocked event loop does not degrade its lock", async (t) => {
+    const events = degradedEvents(t, "busy");
+    const fence = 1_790_000_000_000_000;
+    const slow = Promise.withResolvers();
+    const nodeThatReplies = (...replies) => ({ send: async () => replies.shift() ?? [1] });
+    const nodes = [[1, fence], [1, fence], slow.promise].map((reply) => nodeThatReplies(reply));
+    const lock = await new Redlatch(nodes, { acceptOtherNodes: true }).acquire("busy", TTL);
+
+    // The lock's timer fires before the reply is read.
+    block(5000);
+    await new Promise((resolve) => setTimeout(resolve, 10));
+    slow.resolve([1, fence]);
+    await new Promise((resolve) => setTimeout(resolve, 3000));
+    await lock.release();
+    assert.deepEqual(events, []);
 });
 
 test("a client that has told its name is known as the holder, until its lock is revoked", async () => {

@@ -153,6 +153,11 @@ impl Core {
         self.0.lock(lock).map_or(0, |driver| driver.session().probation(&self.0.list.borrow()))
     }
 
+    /// As [`Session::non_voting`], as a bit mask.
+    pub fn non_voting(&self, lock: usize) -> u32 {
+        self.0.lock(lock).map_or(0, |driver| bits(driver.session().non_voting()))
+    }
+
     /// As [`Session::has_spent_budget`].
     pub fn has_spent_budget(&self, lock: usize) -> bool {
         self.0.lock(lock).is_some_and(|driver| driver.session().has_spent_budget())

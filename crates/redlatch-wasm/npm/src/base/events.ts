@@ -47,6 +47,7 @@ export type EventName =
     | "acquired"
     | "contended"
     | "at-risk"
+    | "degraded"
     | "lost"
     | "released"
     | "not-marked"
