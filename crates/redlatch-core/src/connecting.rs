@@ -58,36 +58,11 @@ pub(crate) const LAST_READ_TIMEOUT: Duration = Duration::from_millis(900);
 pub const WORKER_SHORT_TIMEOUT: &str =
     "if the server is far away, raise the node timeout, which is a third of a short ttl";
 
-/// Returns the name of this parameter, if it enables TLS.
-#[must_use]
-pub fn tls_parameter(key: &str, value: &str) -> Option<&'static str> {
-    let is_off = WITHOUT_TLS.iter().any(|it| value.eq_ignore_ascii_case(it));
-    ["tls", "ssl"].into_iter().find(|it| key.eq_ignore_ascii_case(it) && !is_off)
-}
-
 /// An address names two different databases. Redis libraries disagree on which of them counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TwoDatabases {
     /// The database that has the locks of 0.1.10, which accepted such an address.
     pub used: u32,
-}
-
-impl TwoDatabases {
-    /// Checks that the path and each parameter `db` or `database` are empty or name `used`.
-    ///
-    /// # Errors
-    /// If one of them names another database.
-    pub fn check<'a>(
-        used: u32,
-        in_path: &'a str,
-        query: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<(), Self> {
-        let parameters = query.into_iter().filter(|(key, _)| matches!(*key, "db" | "database"));
-        let mut named = parameters.map(|(_, value)| value).chain([in_path.trim_matches('/')]);
-
-        let do_agree = named.all(|it| it.is_empty() || it.parse() == Ok(used));
-        if do_agree { Ok(()) } else { Err(Self { used }) }
-    }
 }
 
 impl fmt::Display for TwoDatabases {
@@ -130,12 +105,3 @@ pub const DISCONNECTION_WORDS: &[&str] = &[
     // A VPC binding of Cloudflare
     "connection_terminated",
 ];
-
-/// Returns `true` if `text`, which is not a valid address, is a
-/// [connection string](CONNECTION_STRING).
-#[must_use]
-pub fn is_connection_string(text: &str) -> bool {
-    let mut options = text.split(',').skip(1).filter_map(|option| option.split_once('='));
-    let known = ["password", "ssl", "abortConnect"];
-    options.any(|(key, _)| known.iter().any(|it| key.trim().eq_ignore_ascii_case(it)))
-}

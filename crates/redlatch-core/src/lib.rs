@@ -80,6 +80,9 @@
 #[cfg(feature = "alloc")]
 extern crate alloc;
 
+#[cfg(feature = "alloc")]
+#[doc(hidden)]
+pub mod address;
 mod agreement;
 mod clock;
 mod command;

@@ -6,6 +6,8 @@
 
 use std::net::IpAddr;
 
+use redlatch_core::address::{Address, Form, Target};
+
 use super::{NODES_VARIABLE, non_empty_env};
 use crate::exit::Failure;
 
@@ -23,30 +25,14 @@ impl NodeAddress {
 
 /// Returns `true` if the URL names a node on this machine.
 pub(super) fn is_local(url: &str) -> bool {
-    let Some((scheme, rest)) = url.split_once("://") else { return false };
-    let host = host(rest);
-
-    // Sentinel and cluster URLs never count as local, because the host in such a URL need not be
-    // the node itself.
-    match scheme {
-        "unix" | "redis+unix" | "valkey+unix" => true,
-        "redis" | "rediss" | "valkey" | "valkeys" => {
-            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    match Address::parse(url, |_| None).map(|address| address.target) {
+        Ok(Target::Socket(_)) => true,
+        Ok(Target::Server(host)) => {
+            host.name == "localhost" || host.name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
         }
-        _ => false,
+        // The host in a Sentinel or cluster URL need not be the node itself.
+        Ok(Target::Sentinels { .. } | Target::Cluster(_)) | Err(_) => false,
     }
-}
-
-/// Returns the host in `user:password@host:port/path`.
-fn host(after_scheme: &str) -> &str {
-    let authority = after_scheme.split(['/', '?']).next().unwrap_or_default();
-    let host_and_port = authority.rsplit('@').next().unwrap_or_default();
-
-    let host = match host_and_port.strip_prefix('[') {
-        Some(ipv6) => ipv6.split(']').next(),
-        None => host_and_port.split(':').next(),
-    };
-    host.unwrap_or_default()
 }
 
 /// Returns the nodes in `REDLATCH_NODES`, or an empty list if the variable is not set.
@@ -102,9 +88,7 @@ fn continues_previous_line(line: &str) -> bool {
 /// connection string, as in `host:6379,ssl=true`. Connection strings are not supported, but the
 /// library recognizes an unsplit one, and says so in its error.
 fn continues_after_comma(url: &str, part: &str) -> bool {
-    let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
-    let allows_several_hosts = scheme.ends_with("+sentinel") || scheme.ends_with("+cluster");
     let is_option =
         part.split_once('=').is_some_and(|(key, _)| key.chars().all(char::is_alphabetic));
-    (allows_several_hosts || is_option) && !part.contains("://")
+    (Form::lists_hosts(url) || is_option) && !part.contains("://")
 }

@@ -7,7 +7,7 @@ use core::fmt::{self, Write};
 use core::time::Duration;
 
 use super::error::Error;
-use super::node::decode;
+use crate::address::decode;
 use crate::{Config, Fence, Instant, Lease, Token, Ttl};
 
 /// The first word of a line.

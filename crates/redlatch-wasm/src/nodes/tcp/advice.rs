@@ -3,6 +3,7 @@
 use redlatch_core::load::Scope;
 use std::time::Duration;
 
+use redlatch_core::address::decode;
 use redlatch_core::connecting::{
     CHECK_BINDING, CHECK_NETWORK, OMIT_USER, TRY_TLS, TRY_WITHOUT_TLS, TURNS_TLS_ON,
     WORKER_CLUSTER, WORKER_HANDSHAKES, WORKER_NETWORK, WORKER_SHORT_TIMEOUT, WORKER_TLS,
@@ -73,7 +74,7 @@ pub(super) fn of_socket(server: &Server, has_binding: bool, step: Step, text: &s
 
 /// Builds an error from the server's reply to authentication, which may quote the password.
 pub(super) fn of_auth(server: &Server, text: &str) -> NodeError {
-    let (user, _) = server.login();
+    let user = decode(&server.node.login.user);
     let mut advice = Vec::new();
     if text.starts_with("WRONGPASS") {
         advice.push("in an address, percent-encode the special characters of a password");

@@ -9,7 +9,8 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use redlatch_core::embed::node::{Server, UrlError};
+use redlatch_core::address;
+use redlatch_core::embed::node::Server;
 use redlatch_types::{Error, InvalidInput};
 use wasm_bindgen::JsValue;
 
@@ -54,8 +55,8 @@ impl Tcp {
     /// [`Error::Invalid`] unless this is the address of one server on TCP.
     pub fn new(url: impl AsRef<str>) -> Result<Self, Error> {
         let server = Server::parse(url.as_ref()).map_err(|error| match error {
-            UrlError::Invalid(reason) => InvalidInput::Options(reason),
-            UrlError::TwoDatabases(error) => InvalidInput::TwoDatabases { keep: error.used },
+            address::Error::Invalid(reason) => InvalidInput::Options(reason),
+            address::Error::TwoDatabases(error) => InvalidInput::TwoDatabases { keep: error.used },
         })?;
         Ok(Self { server: Rc::new(server), binding: None, previous: Rc::default() })
     }
