@@ -1,5 +1,6 @@
 //! Commands to nodes, and their replies.
 
+use core::fmt;
 use core::time::Duration;
 
 use crate::lease::{Fence, Proposal, Token, Ttl};
@@ -105,8 +106,6 @@ pub(crate) enum Kind {
 pub enum Op {
     /// If the key is free, raise the fence number and store the token in the key for the ttl.
     /// Idempotent: if the key already has the token, change nothing and accept.
-    ///
-    /// A holder sends this too, as a [repair](Self::is_repair).
     Acquire {
         /// The value for the key.
         token: Token,
@@ -130,6 +129,14 @@ pub enum Op {
         /// The key's minimum ttl.
         ttl: Ttl,
     },
+    /// If the key is free or only reserved for a waiter, store a holder's token in it again (R22).
+    /// Idempotent, like an acquire. It leaves the fence number alone, and is not an attempt.
+    Repair {
+        /// The value for the key.
+        token: Token,
+        /// How long the key lives.
+        ttl: Ttl,
+    },
     /// If the key holds the token, or the token of an earlier attempt with the same nonce, delete
     /// the key.
     ///
@@ -144,40 +151,95 @@ pub enum Op {
         /// The token whose keys to delete.
         token: Token,
         /// The queue position of a client that still waits for the lock. Pass it on unchanged.
-        ///
-        /// In a session started with [`acquire_on`](crate::Session::acquire_on), it also carries
-        /// the waiting mode: the release may only query the client's status in the queue, or
-        /// announce that the client has stopped waiting.
         position: Option<QueuePosition>,
+    },
+    /// Report a poller's [status](Standing) in the queue, and change nothing (R18).
+    Peek {
+        /// The token of the poller's latest attempt.
+        token: Token,
+        /// The poller's queue position.
+        position: QueuePosition,
+    },
+    /// If the key holds the token, replace it with the [mark](Token::done) that the job is done.
+    /// Idempotent. A [`Session`](crate::Session) never sends this.
+    Mark {
+        /// The token of the job's winner.
+        token: Token,
+        /// How long the mark lives.
+        ttl: Ttl,
+        /// Store the mark if the key is free, instead of if it holds the token.
+        is_fill: bool,
+    },
+    /// If the key expires and holds an `old` value, replace that value and keep the key's ttl. This
+    /// revokes a lock. A [`Session`](crate::Session) never sends this.
+    Replace {
+        /// The new value.
+        token: Token,
+        /// The values to replace.
+        old: Pattern,
     },
 }
 
 impl Op {
-    /// Creates a [repair](Self::is_repair).
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn repair(token: Token, ttl: Ttl) -> Self {
-        Self::Acquire { token, ttl: ttl.of_repair(), proposal: None }
-    }
-
-    /// Returns `true` if this is a repair, with which a holder writes its token again on a node
-    /// that has lost it (R22).
-    ///
-    /// A repair is an acquire without a fence. It takes the key even if the key is reserved for a
-    /// waiter. It is safe to run a repair like any other acquire. Do not count it as an attempt.
-    #[must_use]
-    pub const fn is_repair(&self) -> bool {
-        matches!(self, Self::Acquire { ttl, .. } if ttl.is_of_repair())
-    }
-
     /// Returns the operation's token.
     #[must_use]
     pub const fn token(&self) -> Token {
+        let mut op = *self;
+        *op.token_mut()
+    }
+
+    /// Returns the operation's token, to change it.
+    pub const fn token_mut(&mut self) -> &mut Token {
         let (Self::Acquire { token, .. }
         | Self::Seal { token, .. }
         | Self::Extend { token, .. }
-        | Self::Release { token, .. }) = self;
-        *token
+        | Self::Repair { token, .. }
+        | Self::Release { token, .. }
+        | Self::Peek { token, .. }
+        | Self::Mark { token, .. }
+        | Self::Replace { token, .. }) = self;
+        token
+    }
+
+    /// Returns `true` for an acquire or a repair. They can store the token in a free key, so a
+    /// release has to follow them.
+    #[must_use]
+    pub const fn takes_key(&self) -> bool {
+        matches!(self, Self::Acquire { .. } | Self::Repair { .. })
+    }
+}
+
+/// The values that [`Op::Replace`] replaces.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Pattern {
+    /// The token of any attempt with this [nonce](Token::nonce).
+    Nonce([u8; 16]),
+    /// Any token, reservation or mark.
+    AnyToken,
+    /// Any string, such as another library's lock.
+    AnyText,
+}
+
+impl Pattern {
+    /// Returns `true` if the pattern matches a value. `None` stands for a string that is no token.
+    #[must_use]
+    pub fn matches(&self, value: Option<Token>) -> bool {
+        match self {
+            Self::Nonce(nonce) => value.is_some_and(|token| token.nonce() == *nonce),
+            Self::AnyToken => value.is_some(),
+            Self::AnyText => true,
+        }
+    }
+}
+
+/// Hides the nonce, with which anyone could release the lock.
+impl fmt::Debug for Pattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Nonce(_) => "Nonce(..)",
+            Self::AnyToken => "AnyToken",
+            Self::AnyText => "AnyText",
+        })
     }
 }
 

@@ -1,8 +1,8 @@
-//! The state of a lock as seen from outside, and which keys may be replaced.
+//! The state of a lock as seen from outside.
 
 use crate::lease::Token;
-use crate::names::{ANY_TEXT, ANY_TOKEN};
-use crate::wire::{self, KeyState, REPLACE, Value};
+use crate::quorum::{NodeSet, Quorum};
+use crate::wire::{self, KeyState, Value};
 
 /// The error code for a key that does not hold a string.
 pub const WRONG_TYPE: &str = "WRONGTYPE";
@@ -45,24 +45,6 @@ pub enum Content {
     Foreign,
     /// A value that has no ttl or is not a string, such as an application's record.
     Record,
-}
-
-impl Content {
-    /// Returns `true` if an operator may revoke this content. `is_foreign` also allows the locks of
-    /// other libraries. If one node has content that may not be revoked, no node is changed.
-    #[must_use]
-    pub const fn may_revoke(self, is_foreign: bool) -> bool {
-        match self {
-            Self::Record => false,
-            Self::Foreign => is_foreign,
-            Self::Free
-            | Self::Reserved
-            | Self::Lock
-            | Self::Done
-            | Self::Readers
-            | Self::Revoked => true,
-        }
-    }
 }
 
 /// One node's reply to [`Wire::encode_look`](wire::Wire::encode_look).
@@ -109,63 +91,25 @@ impl Sighting {
     }
 }
 
-/// A new value for a lock's key, and the values that it may replace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Replacement {
-    pub token: Token,
-    old: Old,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Old {
-    /// Any token with this nonce.
-    Nonce([u8; 16]),
-    AnyToken,
-    AnyText,
-}
-
-impl Replacement {
-    /// Creates the replacement that revokes a lock: see [`Content::may_revoke`].
-    #[must_use]
-    pub const fn revoke(nonce: [u8; 16], is_foreign: bool) -> Self {
-        let old = if is_foreign { Old::AnyText } else { Old::AnyToken };
-        Self { token: Token::revoking(nonce), old }
-    }
-
-    /// Narrows this replacement to the writer in `sighting`, for the later passes of a
-    /// [revocation](crate::recipes::revoke). Returns `None` if it shows no writer.
-    #[must_use]
-    pub fn of_writer(self, sighting: &Sighting) -> Option<Self> {
-        let writer = sighting.token.filter(|_| sighting.content() == Content::Lock)?;
-        Some(Self { token: self.token, old: Old::Nonce(writer.nonce()) })
-    }
-
-    /// Calls `read` with the command that atomically compares and replaces `key`.
-    pub fn encode<T>(&self, key: &[u8], read: impl FnOnce(&[&[u8]]) -> T) -> T {
-        let pattern: &[u8] = match self.old {
-            Old::Nonce(nonce) => &Token::new(nonce, 1).to_hex()[..2 * nonce.len()],
-            Old::AnyToken => ANY_TOKEN.as_bytes(),
-            Old::AnyText => ANY_TEXT.as_bytes(),
-        };
-        read(&[b"EVALSHA", REPLACE.sha1.as_bytes(), b"1", key, &self.token.to_hex(), pattern])
-    }
-
-    /// Returns `true` if the reply to `encode`'s command says that the key was replaced.
-    #[must_use]
-    pub fn is_accepted(reply: &Value<'_>) -> bool {
-        matches!(reply, Value::Array([Value::Int(crate::names::ACCEPTED)]))
-    }
-
-    /// Returns `true` if the script would replace the value in `sighting`. This runs the script's
-    /// check in the client, for the plain dialect on a server without scripts.
-    #[must_use]
-    pub fn applies_to(&self, sighting: &Sighting) -> bool {
-        sighting.key.remaining.is_some()
-            && match self.old {
-                Old::Nonce(nonce) => sighting.token.is_some_and(|it| it.nonce() == nonce),
-                Old::AnyToken => sighting.token.is_some(),
-                Old::AnyText => true,
-            }
+/// Decides from the keys that a holder has read whether it still has its lock. Returns `None` if
+/// more nodes have to reply.
+///
+/// A node on probation counts as one without the token (R22). It has got the token from a repair,
+/// which does not show that the lock was held throughout.
+#[must_use]
+pub const fn is_held(
+    quorum: Quorum,
+    with_token: NodeSet,
+    without_token: NodeSet,
+    on_probation: NodeSet,
+) -> Option<bool> {
+    let possible = quorum.nodes().minus(without_token).minus(on_probation);
+    if possible.len() < quorum.majority() {
+        Some(false)
+    } else if possible.intersection(with_token).len() >= quorum.majority() {
+        Some(true)
+    } else {
+        None
     }
 }
 

@@ -302,11 +302,6 @@ impl core::error::Error for ProposalError {}
 pub struct Ttl(u64);
 
 impl Ttl {
-    /// A flag bit in the ttl, which marks an acquire as a [repair](crate::Op::is_repair). The flag
-    /// lives here because `Op` is an exhaustive enum in the released API, and cannot get a new
-    /// variant or field. The bit is above [`Ttl::LIMIT`], so no real ttl has it.
-    const REPAIR: u64 = 1 << 48;
-
     /// The longest time to live, 100 years. It is bounded because instants are 64-bit nanoseconds.
     pub const LIMIT: Self = Self(36_525 * 24 * 60 * 60 * 1000);
 
@@ -334,15 +329,7 @@ impl Ttl {
     /// Returns the ttl in milliseconds.
     #[must_use]
     pub const fn millis(self) -> u64 {
-        self.0 & !Self::REPAIR
-    }
-
-    pub(crate) const fn of_repair(self) -> Self {
-        Self(self.0 | Self::REPAIR)
-    }
-
-    pub(crate) const fn is_of_repair(self) -> bool {
-        self.0 & Self::REPAIR != 0
+        self.0
     }
 
     /// Returns the ttl as a duration.

@@ -116,7 +116,7 @@ pub mod wire;
 
 pub use agreement::Agreement;
 pub use clock::NodeClock;
-pub use command::{Command, CommandId, Hints, Op, Question, Reply};
+pub use command::{Command, CommandId, Hints, Op, Pattern, Question, Reply};
 pub use config::{Config, ConfigError};
 pub use event::{Cause, Event, Loss, Released, WrongPhase};
 pub use lease::{Drift, Fence, Lease, Proposal, ProposalError, Token, TokenError, Ttl, TtlError};

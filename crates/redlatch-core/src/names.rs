@@ -38,9 +38,8 @@ pub const REVOKED_MARK: &str = "ffffffff";
 /// The first digit of the attempt in a reader's own token.
 pub const READER_DIGIT: &str = "e";
 
-/// The patterns for `replace.lua` that match every token, and every string.
+/// The pattern for `replace.lua` that matches every token.
 pub const ANY_TOKEN: &str = "^[0-9a-f]*$";
-pub const ANY_TEXT: &str = "";
 
 /// The prefix of the channel on which a client's waiters are notified.
 pub const NOTIFY_CHANNEL: &str = "redlatch:notify:";

@@ -29,8 +29,6 @@ pub enum Waiting {
     /// The client waits without joining the queue, for example because its lock has several keys. A
     /// writer that waits in this way still keeps new readers out.
     Outside(u16),
-    /// The client only queries its status in the queue. This release deletes nothing.
-    Peeks,
     /// The client is not waiting, however many attempts it has made.
     Leaves,
 }

@@ -140,14 +140,15 @@ impl<'a> Rig<'a> {
             Op::Acquire { proposal, .. } => proposal.map(|proposal| proposal.fence().get()),
             Op::Seal { fence, .. } => Some(fence.get()),
             Op::Extend { .. } | Op::Release { .. } => None,
+            Op::Repair { .. } | Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. } => {
+                panic!("{op:?}")
+            }
         };
         let own = if matches!(op, Op::Acquire { .. }) { node as i64 } else { 0 };
         let fence = fence.and_then(Fence::new).map_or(0, |fence| fence.get() as i64 + own);
         let script = [Value::Int(1), Value::Int(fence)];
-        let script = match op {
-            Op::Acquire { .. } | Op::Seal { .. } => &script[..],
-            Op::Extend { .. } | Op::Release { .. } => &script[..1],
-        };
+        let has_fence = matches!(op, Op::Acquire { .. } | Op::Seal { .. });
+        let script = if has_fence { &script[..] } else { &script[..1] };
         let answers = [Value::Array(script), Value::Bytes(b"OK"), Value::Int(1)];
         let meant = answers.iter().map(|value| self.wire.decode(op, value));
         let mut yes = meant.filter(|answer| {

@@ -310,7 +310,8 @@ impl Player {
 
 const fn kind_of(op: &Op) -> &'static str {
     match op {
-        Op::Acquire { .. } => "acquire",
+        Op::Acquire { .. } | Op::Repair { .. } => "acquire",
+        Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. } => panic!("no lock sends it"),
         Op::Seal { .. } => "seal",
         Op::Extend { .. } => "extend",
         Op::Release { .. } => "release",
@@ -323,9 +324,13 @@ fn described(command: &Command) -> String {
         Op::Acquire { ttl, proposal: Some(proposal), .. } => {
             format!(" ttl={} propose={}", ttl.millis(), proposal.fence())
         }
-        Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } => format!(" ttl={}", ttl.millis()),
+        Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } | Op::Repair { ttl, .. } => {
+            format!(" ttl={}", ttl.millis())
+        }
         Op::Seal { fence, .. } => fence_of(Some(fence)),
-        Op::Release { .. } => String::new(),
+        Op::Release { .. } | Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. } => {
+            String::new()
+        }
     };
     let (kind, attempt) = (kind_of(&command.op), command.op.token().attempt());
     format!("{kind} t{attempt}{details} by {}", time(command.deadline))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlatch_core::names;
-use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Token, Waiting};
+use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Token};
 
 use crate::queue::{Nonce, Notify, Role, WaitQueue};
 
@@ -39,7 +39,8 @@ impl Key {
     /// the key has not expired.
     pub(crate) fn rejects(&self, now: WallMillis, op: &Op) -> bool {
         // R22: a holder's repair may overwrite a key that is only reserved for a waiter.
-        self.keeps_out(now, &op.token()) && !(op.is_repair() && is_reservation(&self.token))
+        let overwrites = matches!(op, Op::Repair { .. }) && is_reservation(&self.token);
+        self.keeps_out(now, &op.token()) && !overwrites
     }
 
     /// Returns `true` if this key prevents an acquire with `token`. Does not check whether the key
@@ -131,11 +132,6 @@ impl<const W: usize> Cell<W> {
     }
 }
 
-/// Returns `true` if `op` only queries a poller's queue position.
-pub(crate) fn is_peek(op: &Op) -> bool {
-    matches!(op, Op::Release { position: Some(position), .. } if position.waiting() == Some(Waiting::Peeks))
-}
-
 pub(crate) const fn reply(is_done: bool) -> Reply {
     if is_done {
         Reply::Accepted { fence: None }
@@ -168,7 +164,7 @@ pub fn apply<const W: usize>(
     op: &Op,
     notify: Notify<'_>,
 ) -> Reply {
-    if is_peek(op) {
+    if let Op::Peek { .. } = op {
         return reply(true);
     }
     for cell in &mut *cells {
@@ -180,6 +176,7 @@ pub fn apply<const W: usize>(
             let proposal = proposal.map_or(0, |proposal| proposal.fence().get());
             acquire(cells, now, op, ttl.millis(), proposal)
         }
+        Op::Repair { ttl, .. } => acquire(cells, now, op, ttl.millis(), 0),
         Op::Seal { token, fence } if is_held_by(token) => {
             Reply::Accepted { fence: Fence::new(raise_fences(cells, fence.get())) }
         }
@@ -189,7 +186,24 @@ pub fn apply<const W: usize>(
             }
             Reply::Accepted { fence: None }
         }
-        Op::Seal { .. } | Op::Extend { .. } => reply(false),
+        Op::Seal { .. } | Op::Extend { .. } | Op::Peek { .. } => reply(false),
+        Op::Mark { token, ttl, is_fill } => reply(cells.iter_mut().all(|cell| {
+            let owner = cell.owner(now);
+            let is_stored = owner == (!is_fill).then_some(token);
+            if is_stored {
+                cell.set(token.done(), now + ttl.millis());
+            }
+            is_stored || !is_fill && owner == Some(token.done())
+        })),
+        Op::Replace { token, old } => {
+            let keys = cells.iter_mut().filter_map(|cell| cell.key.as_mut());
+            let mut is_replaced = false;
+            for key in keys.filter(|key| old.matches(Some(key.token))) {
+                key.token = token;
+                is_replaced = true;
+            }
+            reply(is_replaced)
+        }
         Op::Release { token, position } => {
             let mut is_done = true;
             for cell in cells {

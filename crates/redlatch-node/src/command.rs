@@ -1,11 +1,11 @@
 //! The subset of Redis commands that Redlatch sends, and their replies.
 
-use redlatch_core::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
+use redlatch_core::names::{ANY_TOKEN, LEAVES, LISTENS, OUTSIDE, POLLS};
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    PEEK, RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, SHARED, Script, all_scripts,
+    MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, SEAL, SEAL_SEVERAL, SHARED, Script, all_scripts,
 };
-use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
+use redlatch_core::{Fence, Op, Pattern, Proposal, QueuePosition, Token, Ttl, Waiting};
 
 /// A Redis reply. `Debug` shows everything, including tokens, because this type is for tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,7 +196,7 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
             };
             let (token, ttl) = (parse_token(token)?, parse_ttl(ttl)?);
             let op = match *expiry {
-                b"0" => Op::repair(token, ttl),
+                b"0" => Op::Repair { token, ttl },
                 _ => Op::Acquire { token, ttl, proposal },
             };
             run(op, n, retention_ms, number(max_ttl)?)
@@ -215,9 +215,19 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
             run(Op::Release { token: parse_token(token)?, position: None }, n, 0, 0)
         }
         (PEEK, [token, since]) => {
-            let position = Some(QueuePosition::since_millis(number(since)?).of(Waiting::Peeks));
-            run(Op::Release { token: parse_token(token)?, position }, b"1", 0, 0)
+            let position = QueuePosition::since_millis(number(since)?);
+            run(Op::Peek { token: parse_token(token)?, position }, b"1", 0, 0)
         }
+        (MARK, [token, ttl]) => {
+            let (token, ttl) = (parse_token(token)?, parse_ttl(ttl)?);
+            run(Op::Mark { token, ttl, is_fill: false }, b"1", 0, 0)
+        }
+        (REPLACE, [token, pattern]) => run(
+            Op::Replace { token: parse_token(token)?, old: parse_pattern(pattern)? },
+            b"1",
+            0,
+            0,
+        ),
         (SHARED, [name, token, ttl, value, retention, max_ttl, more @ ..]) => {
             let (token, value) = (parse_token(token)?, number(value)?);
             let op = match *name {
@@ -260,6 +270,14 @@ fn parse_wait(arg: &[u8]) -> Option<QueuePosition> {
         (_, _) => return None,
     };
     Some(QueuePosition::since_millis(since.parse().ok()?).of(waiting))
+}
+
+fn parse_pattern(arg: &[u8]) -> Result<Pattern, &'static str> {
+    match arg {
+        b"" => Ok(Pattern::AnyText),
+        _ if arg == ANY_TOKEN.as_bytes() => Ok(Pattern::AnyToken),
+        nonce => Ok(Pattern::Nonce(parse_token(&[nonce, b"00000001"].concat())?.nonce())),
+    }
 }
 
 fn parse_token(arg: &[u8]) -> Result<Token, &'static str> {

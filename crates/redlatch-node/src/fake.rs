@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 
 use redlatch_core::names::RUN_SEPARATOR;
-use redlatch_core::wire::MARK;
 use redlatch_core::{Fence, Op, Reply, Token, Ttl};
 
 use crate::{Command, Key, Node, Notify, Value, WallMillis, encode, no_listener};
@@ -100,14 +99,10 @@ impl Nodes {
         notify: Notify<'_>,
     ) -> Result<Value, &'static str> {
         let node = self.nodes.get_mut(index).ok_or("there is no such node")?;
-        if let Ok(command) = Command::parse(args) {
-            return self.behavior.run(node, now, &command, notify);
+        match Command::parse(args) {
+            Ok(command) => self.behavior.run(node, now, &command, notify),
+            Err(_) => Ok(node.execute(now, args, &mut no_listener)),
         }
-
-        let encoded = node.execute(now, args, &mut no_listener);
-        let is_mark = args.get(1) == Some(&MARK.sha1.as_bytes());
-        let is_bypassed = is_mark && self.behavior.mode == Mode::Bypass;
-        Ok(if is_bypassed { Value::ints([1]) } else { encoded })
     }
 }
 
@@ -150,9 +145,12 @@ impl Behavior {
                 return Ok(encode(op, &reply, None));
             }
             (Mode::Bypass, Command::Op { op, names, .. }) => take_over(node, now, op, names),
-            (mode, Command::Op { op: Op::Acquire { token, .. }, names, .. })
-                if self.rejects(names) && !holds(node, now, token, names) =>
-            {
+            (
+                mode,
+                Command::Op {
+                    op: Op::Acquire { token, .. } | Op::Repair { token, .. }, names, ..
+                },
+            ) if self.rejects(names) && !holds(node, now, token, names) => {
                 return Ok(match mode {
                     Mode::Fail(Cause::Quarantined) => Value::ints([2, QUARANTINE_MS]),
                     // Pretend that another client holds the lock forever.
@@ -188,10 +186,12 @@ fn holds(node: &Node, now: WallMillis, token: &Token, names: &[&[u8]]) -> bool {
 /// Gives the lock to the client that sent `op`, so that `op` succeeds.
 fn take_over(node: &mut Node, now: WallMillis, op: &Op, names: &[&[u8]]) {
     let (token, key) = match *op {
-        Op::Acquire { token, .. } => (token, None),
-        Op::Seal { token, .. } | Op::Extend { token, .. } | Op::Release { token, .. } => {
-            (token, Some(Key { token, expires_at: now }))
-        }
+        Op::Acquire { token, .. } | Op::Repair { token, .. } => (token, None),
+        Op::Seal { token, .. }
+        | Op::Extend { token, .. }
+        | Op::Release { token, .. }
+        | Op::Mark { token, .. } => (token, Some(Key { token, expires_at: now })),
+        Op::Peek { .. } | Op::Replace { .. } => return,
     };
     if !holds(node, now, &token, names) {
         for name in names {

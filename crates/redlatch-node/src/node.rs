@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use redlatch_core::names::{ALONE, JOIN, TURN};
-use redlatch_core::wire::{MARK, MARKER, REPLACE, batch};
+use redlatch_core::wire::{MARKER, batch};
 use redlatch_core::{Fence, Op, Reply, Standing, Token};
 
-use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry, is_peek};
+use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry};
 use crate::command::{Command, GuardArgs, Value, wants_hints};
 use crate::guard::Guard;
 use crate::queue::{Notify, WaitQueue};
@@ -93,9 +93,6 @@ impl Node {
     /// `notify` stands in for `PUBLISH`. A release calls it for one waiter after another, until a
     /// notification is delivered.
     pub fn execute(&mut self, now: WallMillis, args: &[&[u8]], notify: Notify<'_>) -> Value {
-        if let Some(encoded) = self.replace(now, args).or_else(|| self.mark(now, args)) {
-            return encoded;
-        }
         if let [b"MGET", names @ ..] = args {
             let token = |key: Key| Value::Bytes(key.token.to_hex().into());
             let values = names.iter().map(|name| self.key(now, name).map_or(Value::Nil, token));
@@ -126,14 +123,10 @@ impl Node {
     ) -> Value {
         let args: Vec<&[u8]> = member.alone().collect();
         let Ok(command) = Command::parse(&args) else { return Value::Int(ALONE) };
-        if let Command::Op {
-            op: op @ Op::Acquire { ttl, proposal, .. },
-            names,
-            own_keys,
-            guard,
-            ..
-        } = &command
+        if let Command::Op { op, names, own_keys, guard, .. } = &command
+            && let Op::Acquire { ttl, .. } | Op::Repair { ttl, .. } = op
         {
+            let proposal = if let Op::Acquire { proposal, .. } = op { *proposal } else { None };
             let run_id = self.run_id;
             let may_vote = guard.is_none_or(|GuardArgs { marker, ttl_max_ms }| {
                 ttl.millis() <= ttl_max_ms
@@ -158,42 +151,14 @@ impl Node {
         encoded.swap_remove(0)
     }
 
-    /// Runs `replace.lua`, which revokes a lock. Returns `None` for all other commands.
-    fn replace(&mut self, now: WallMillis, args: &[&[u8]]) -> Option<Value> {
-        let [b"EVALSHA" | b"EVAL", script, b"1", name, token, pattern] = *args else { return None };
-        [REPLACE.sha1, REPLACE.text].into_iter().find(|it| it.as_bytes() == script)?;
-        let token = Token::from_hex(token).ok()?;
-        // `pattern` is a Lua pattern for the values that `replace.lua` may replace. The model has
-        // no Lua: if the pattern is plain hex, it is matched as a prefix of the token. The model
-        // stores nothing but tokens, so any other pattern is taken to match every key.
-        let digits = if pattern.iter().all(u8::is_ascii_hexdigit) { pattern } else { b"" };
-        let key = self.read_key(now, name).filter(|key| key.token.to_hex().starts_with(digits));
-        if let Some(key) = key {
-            self.set_key(name, Some(Key { token, ..key }));
-        }
-        Some(Value::ints([key.is_some().into()]))
-    }
-
-    /// Runs `mark.lua`, which marks a job's lock as done. Returns `None` for all other commands.
-    fn mark(&mut self, now: WallMillis, args: &[&[u8]]) -> Option<Value> {
-        let [b"EVALSHA" | b"EVAL", script, b"1", name, token, ttl] = *args else { return None };
-        [MARK.sha1, MARK.text].into_iter().find(|it| it.as_bytes() == script)?;
-        let token = Token::from_hex(token).ok()?;
-        let ttl: u64 = str::from_utf8(ttl).ok()?.parse().ok()?;
-        let held = self.read_key(now, name).map(|key| key.token);
-        if held == Some(token) {
-            self.set_key(name, Some(Key { token: token.done(), expires_at: now + ttl }));
-        }
-        Some(Value::ints([[Some(token), Some(token.done())].contains(&held).into()]))
-    }
-
     fn run_with_hints(
         &mut self,
         now: WallMillis,
         command: &Command<'_>,
         notify: Notify<'_>,
     ) -> Value {
-        let Command::Op { op: op @ Op::Acquire { .. }, names, .. } = command else {
+        let Command::Op { op: op @ (Op::Acquire { .. } | Op::Repair { .. }), names, .. } = command
+        else {
             return self.run(now, command, notify);
         };
         let token = op.token();
@@ -229,7 +194,7 @@ impl Node {
     pub fn run(&mut self, now: WallMillis, command: &Command<'_>, notify: Notify<'_>) -> Value {
         match command {
             Command::Op { op, names, own_keys, retention_ms, guard } => {
-                if let Op::Acquire { ttl, .. } = op
+                if let Op::Acquire { ttl, .. } | Op::Repair { ttl, .. } = op
                     && let Some(GuardArgs { marker, ttl_max_ms }) = *guard
                 {
                     if ttl.millis() > ttl_max_ms {
@@ -285,10 +250,12 @@ impl Node {
         notify: Notify<'_>,
     ) -> (Reply, Option<Standing>) {
         let (fences, queues) = match op {
-            _ if is_peek(op) => (&[][..], own_keys),
+            Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. } => (&[][..], own_keys),
             _ if op.token().is_shared() => own_keys.split_at_checked(1).unwrap_or_default(),
             Op::Release { .. } => (&[][..], own_keys),
-            Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } => (own_keys, &[][..]),
+            Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } | Op::Repair { .. } => {
+                (own_keys, &[][..])
+            }
         };
         let queue = |index: usize| self.queues.get(*queues.get(index)?).copied();
         let cell = |(index, name): (usize, &&[u8])| Cell {
@@ -381,21 +348,21 @@ pub fn encode(op: &Op, reply: &Reply, time: Option<WallMillis>) -> Value {
     let number = |fence: &Option<Fence>| signed(fence.map_or(0, Fence::get));
     let millis = |left: &Duration| i64::try_from(left.as_millis()).unwrap_or(i64::MAX);
     match (op, reply) {
-        (Op::Acquire { .. } | Op::Seal { .. }, Reply::Accepted { fence }) => {
+        (Op::Acquire { .. } | Op::Seal { .. } | Op::Repair { .. }, Reply::Accepted { fence }) => {
             let ints = [Some(1), Some(number(fence)), time.map(signed)];
             Value::Array(ints.into_iter().flatten().map(Value::Int).collect())
         }
-        (Op::Acquire { .. }, Reply::Rejected { remaining, fence }) => Value::ints([
-            0,
-            remaining.as_ref().map_or(0, millis),
-            number(fence),
-            signed(time.unwrap_or(0)),
-        ]),
-        (_, Reply::Quarantined { remaining }) => Value::ints([2, millis(remaining)]),
-        (Op::Extend { .. } | Op::Release { .. }, Reply::Accepted { .. }) => Value::ints([1]),
-        (Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, Reply::Rejected { .. }) => {
-            Value::ints([0])
+        (Op::Acquire { .. } | Op::Repair { .. }, Reply::Rejected { remaining, fence }) => {
+            Value::ints([
+                0,
+                remaining.as_ref().map_or(0, millis),
+                number(fence),
+                signed(time.unwrap_or(0)),
+            ])
         }
+        (_, Reply::Quarantined { remaining }) => Value::ints([2, millis(remaining)]),
+        (_, Reply::Accepted { .. }) => Value::ints([1]),
+        (_, Reply::Rejected { .. }) => Value::ints([0]),
         // A node never replies `Unknown`. Clients use it for a missing or invalid reply.
         (_, Reply::Unknown) => Value::Error("ERR no reply".to_owned()),
     }

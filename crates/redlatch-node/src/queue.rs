@@ -163,7 +163,7 @@ impl<const W: usize> WaitQueue<W> {
             Some(Waiting::Polls(millis)) => {
                 Some(Waiter::poller(position, role, nonce, now + u64::from(millis)))
             }
-            Some(Waiting::Outside(_) | Waiting::Peeks | Waiting::Leaves) => None,
+            Some(Waiting::Outside(_) | Waiting::Leaves) => None,
         });
         self.sweep(now);
         if let Some(waiter) = waiter {

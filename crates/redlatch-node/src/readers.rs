@@ -7,8 +7,7 @@ use redlatch_core::names;
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Standing, Token, Waiting};
 
 use crate::cell::{
-    Cell, Key, RESERVATION_MS, WallMillis, is_peek, is_released_by, is_reservation, reply,
-    reservation,
+    Cell, Key, RESERVATION_MS, WallMillis, is_released_by, is_reservation, reply, reservation,
 };
 use crate::queue::{Notified, Notify, Role, Waiter};
 
@@ -57,7 +56,8 @@ impl<const R: usize> Readers<R> {
         notify: Notify<'_>,
     ) -> Reply {
         let token = op.token();
-        if is_peek(op) || !token.is_shared() && !matches!(op, Op::Release { .. }) {
+        let is_readers = token.is_shared() && !matches!(op, Op::Peek { .. });
+        if !is_readers && !matches!(op, Op::Release { .. }) {
             return cell.apply(now, op, notify);
         }
         cell.expire(now);
@@ -80,7 +80,10 @@ impl<const R: usize> Readers<R> {
                 cell.key = self.key(now);
                 reply(true)
             }
-            (Op::Seal { .. } | Op::Extend { .. }, None) => reply(false),
+            (Op::Seal { .. } | Op::Extend { .. }, None)
+            | (Op::Repair { .. } | Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. }, _) => {
+                reply(false)
+            }
             (Op::Release { position, .. }, _) => {
                 let is_done = match token.is_shared() {
                     true => self.release_reader(cell, now, token, position),
@@ -108,8 +111,15 @@ impl<const R: usize> Readers<R> {
         now: WallMillis,
         op: &Op,
     ) -> Option<Standing> {
-        let Op::Release { token, position: Some(position) } = *op else { return None };
-        let Some(Waiting::Polls(_) | Waiting::Peeks) = position.waiting() else { return None };
+        let (Op::Release { token, position: Some(position) } | Op::Peek { token, position }) = *op
+        else {
+            return None;
+        };
+        if !matches!((op, position.waiting()), (Op::Peek { .. }, _) | (_, Some(Waiting::Polls(_))))
+        {
+            return None;
+        }
+
         let mut cell = *cell;
         cell.expire(now);
         let (owner, own) = (cell.owner(now), reservation(&token.nonce()));
@@ -266,7 +276,7 @@ impl<const R: usize> Readers<R> {
             Some(Waiting::Listens(millis) | Waiting::Polls(millis) | Waiting::Outside(millis)) => {
                 Some(millis.into())
             }
-            Some(Waiting::Peeks | Waiting::Leaves) => None,
+            Some(Waiting::Leaves) => None,
         });
         // A session may wait without a queue position. So if a writer sends none, assume that it is
         // waiting once it has made a second attempt.

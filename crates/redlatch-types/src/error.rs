@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlatch_core::connecting::TwoDatabases;
-use redlatch_core::inspection::{Content, FOREIGN_TEXT, QUARANTINE_TEXT, RECORD_TEXT};
+use redlatch_core::inspection::{FOREIGN_TEXT, QUARANTINE_TEXT, RECORD_TEXT};
 use redlatch_core::load::OVERLOADED;
 use redlatch_core::recipes::once::RUNS_AGAIN_IN;
 use redlatch_core::recipes::{Failure, is_suspension};
@@ -189,22 +189,6 @@ pub enum Found {
     ExpiringText,
     /// Anything else, such as a record of an application.
     Record,
-}
-
-impl Found {
-    /// Checks that all keys may be revoked, given their `contents`. `is_foreign` also allows the
-    /// locks of other libraries.
-    ///
-    /// If the keys include both a record and another library's lock, the error is
-    /// [`Found::Record`].
-    #[doc(hidden)]
-    pub fn check(contents: impl Iterator<Item = Content>, is_foreign: bool) -> Result<(), Self> {
-        match contents.filter(|content| !content.may_revoke(is_foreign)).max() {
-            Some(Content::Foreign) => Err(Self::ExpiringText),
-            Some(_) => Err(Self::Record),
-            None => Ok(()),
-        }
-    }
 }
 
 impl fmt::Display for Found {

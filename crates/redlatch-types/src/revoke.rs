@@ -2,58 +2,52 @@
 
 use std::sync::Arc;
 
-use redlatch_core::inspection::{Content, Replacement, Sighting};
-use redlatch_core::recipes::revoke::{Revocation, RevocationEnd};
-use redlatch_core::{NodeId, NodeSet, Quorum};
+use redlatch_core::inspection::{Content, Sighting};
+use redlatch_core::recipes::revoke::{Read, Revocation, RevocationEnd, Survey};
+use redlatch_core::{NodeId, NodeSet, Op, Quorum, Token};
 
 use crate::{Error, Found, Resources, Vote, Votes};
 
-/// Applies a [`Revocation`] to what the nodes have replied, and keeps the replies for an error.
+/// A [`Revocation`] that keeps the nodes' replies for an error.
 #[derive(Debug)]
 pub struct Revoker {
+    survey: Survey<Vec<Read>>,
     revocation: Revocation,
-    any: Replacement,
-    writers: Vec<Replacement>,
     votes: Vec<Vote>,
 }
 
 impl Revoker {
-    /// Begins a revocation. `reads` has each node's keys, or the node's error as a vote.
+    /// Begins a revocation. `replies` has each node's keys, or the node's error as a vote.
     ///
     /// # Errors
     /// If a key holds something that may not be revoked.
     pub fn new(
         quorum: Quorum,
-        any: Replacement,
+        token: Token,
         is_foreign: bool,
-        reads: Vec<Result<Vec<Sighting>, Vote>>,
+        replies: Vec<Result<Vec<Sighting>, Vote>>,
     ) -> Result<Self, Found> {
-        let sightings = || reads.iter().flatten().flatten();
-        Found::check(sightings().map(Sighting::content), is_foreign)?;
-
-        let mut writers = Vec::new();
-        for writer in sightings().filter_map(|it| any.of_writer(it)) {
-            if !writers.contains(&writer) {
-                writers.push(writer);
-            }
-        }
-
-        let mut revocation = Revocation::new(quorum, writers.len() as u32);
+        let mut reads = Vec::new();
         let mut votes = Vec::new();
-        for (node, read) in quorum.nodes().iter().zip(reads) {
-            let has_key =
-                |keys: &Vec<Sighting>| keys.iter().any(|it| it.content() != Content::Free);
-            revocation.handle_read(node, read.as_ref().ok().map(has_key));
-            votes.push(read.err().unwrap_or(Vote::Rejected { remaining: None }));
+        for (node, reply) in quorum.nodes().iter().zip(replies) {
+            match &reply {
+                Ok(keys) => reads.extend(keys.iter().map(|key| (node, Some(*key)))),
+                Err(_) => reads.push((node, None)),
+            }
+            votes.push(reply.err().unwrap_or(Vote::Rejected { remaining: None }));
         }
-        Ok(Self { revocation, any, writers, votes })
+
+        let survey = Survey { token, is_foreign, reads };
+        match survey.begin(quorum) {
+            Ok(revocation) => Ok(Self { survey, revocation, votes }),
+            Err(Content::Foreign) => Err(Found::ExpiringText),
+            Err(_) => Err(Found::Record),
+        }
     }
 
     /// Returns the nodes of the next pass and their command, or else the revocation's result.
-    pub fn next_pass(&mut self) -> Result<(NodeSet, Replacement), RevocationEnd> {
-        let pass = self.revocation.next_pass()?;
-        let writer = pass.writer.and_then(|index| self.writers.get(index));
-        Ok((pass.nodes, *writer.unwrap_or(&self.any)))
+    pub fn next_pass(&mut self) -> Result<(NodeSet, Op), RevocationEnd> {
+        self.revocation.next_pass().map(|pass| (pass.nodes, self.survey.op(pass)))
     }
 
     /// Records whether a node has replaced a key, or the node's error as a vote.

@@ -7,7 +7,7 @@ use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 use redlatch_core::inspection::{Content, Sighting};
 use redlatch_core::names::{POLLER, POLLER_SCORE};
-use redlatch_core::{Quorum, Token};
+use redlatch_core::{Op, Quorum, Token};
 use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState};
 
 use crate::clock;
@@ -123,8 +123,20 @@ pub(crate) async fn read_key(
     })
 }
 
-pub(crate) fn sighting(reply: &redis::Value) -> Result<Sighting, NodeError> {
+fn sighting(reply: &redis::Value) -> Result<Sighting, NodeError> {
     resp::with_value(reply, Sighting::of).ok_or_else(unexpected)
+}
+
+/// Runs a command that no session sends, and returns `true` if the node has accepted it.
+pub(crate) async fn run(
+    context: &LockContext,
+    node: &Arc<Node>,
+    connection: &Connection,
+    op: Op,
+) -> Result<bool, NodeError> {
+    let dialect = context.dialect.with(connection.compare);
+    let raw = run_script(node, connection, context.encode(dialect, &op)?).await?;
+    resp::with_value(&raw, |value| dialect.decode(&op, value).is_accepted()).ok_or_else(unexpected)
 }
 
 async fn name_holder(

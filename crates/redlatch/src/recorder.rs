@@ -321,13 +321,11 @@ mod on {
 
     const fn command_of(op: &Op) -> usize {
         match op {
-            // Count a repair as `extend`. A repair uses the acquire command to restore a held
-            // lock's missing key, so it belongs to a renewal, and is not an attempt.
-            Op::Acquire { .. } if op.is_repair() => 2,
             Op::Acquire { .. } => 0,
             Op::Seal { .. } => 1,
-            Op::Extend { .. } => 2,
-            Op::Release { .. } => 3,
+            // A repair belongs to a renewal.
+            Op::Extend { .. } | Op::Repair { .. } => 2,
+            Op::Release { .. } | Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. } => 3,
         }
     }
 

@@ -101,7 +101,12 @@ fn execute(expiry: &mut u64, now: u64, op: Op, bug: Option<Bug>) -> Reply {
         _ if *expiry < now => return Reply::Rejected { remaining: None, fence: None },
         Op::Extend { ttl, .. } if bug == Some(Bug::Shortens) => now + ttl.millis() * MS,
         Op::Extend { ttl, .. } => (now + ttl.millis() * MS).max(*expiry),
-        Op::Seal { .. } | Op::Release { .. } => 0,
+        Op::Release { .. } => 0,
+        Op::Seal { .. }
+        | Op::Repair { .. }
+        | Op::Peek { .. }
+        | Op::Mark { .. }
+        | Op::Replace { .. } => panic!("{op:?}"),
     };
     Reply::Accepted { fence: None }
 }

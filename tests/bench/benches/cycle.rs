@@ -68,10 +68,8 @@ impl Rig<'_> {
         for Command { id, op, .. } in self.sent.drain(..) {
             let fence = self.proposal.map_or(0, |proposal| proposal.fence().get() as i64);
             let values = [Value::Int(1), Value::Int(fence)];
-            let value = match op {
-                Op::Acquire { .. } | Op::Seal { .. } => Value::Array(&values),
-                Op::Extend { .. } | Op::Release { .. } => Value::Array(&values[..1]),
-            };
+            let has_fence = matches!(op, Op::Acquire { .. } | Op::Seal { .. });
+            let value = Value::Array(if has_fence { &values } else { &values[..1] });
             let Answer::Reply(reply) = self.wire.decode(&op, black_box(&value)) else {
                 panic!("a yes")
             };

@@ -12,13 +12,11 @@ use std::time::{Duration, SystemTime};
 
 use fastrand::Rng;
 use redis::{Connection, ConnectionLike, PubSub};
-use redlatch_core::inspection::{Replacement, Sighting};
 use redlatch_core::wire::batch::Kind;
 use redlatch_core::wire::{
-    BATCH, Compare, Dialect, Form, KeyState, Keys, MARK, MARKER, Wire, WireError, all_scripts,
-    encode_declare_fresh,
+    BATCH, Compare, Dialect, Form, Keys, MARKER, Wire, WireError, all_scripts, encode_declare_fresh,
 };
-use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
+use redlatch_core::{Fence, Op, Pattern, Proposal, QueuePosition, Token, Ttl, Waiting};
 use redlatch_node::{Command, Node, Notified, Notify, Value};
 use redlatch_tests::{PATIENCE, RedisServer};
 
@@ -110,19 +108,15 @@ fn draw_command(rng: &mut Rng) -> Result<Vec<Vec<u8>>, WireError> {
         0 => encode_declare_fresh(b"", form, &mut buffer)?,
         1..=5 => wire.encode_look(true, &mut buffer)?,
         6 => {
-            let token = draw_op(rng).token();
-            let revocation = Replacement::revoke(draw_op(rng).token().nonce(), rng.bool());
-            let key = KeyState { holder: Some(1), remaining: Some(Duration::ZERO), fence: None };
-            let of_writer = revocation.of_writer(&Sighting { key, token: Some(token) });
-            let replacement = of_writer.filter(|_| rng.u8(..4) > 0).unwrap_or(revocation);
-            return Ok(
-                replacement.encode(names[0], |args| args.iter().map(|it| it.to_vec()).collect())
-            );
+            let writer = Pattern::Nonce(draw_op(rng).token().nonce());
+            let old = [writer, writer, writer, Pattern::AnyToken, Pattern::AnyText][rng.usize(..5)];
+            let token = Token::revoking(draw_op(rng).token().nonce());
+            wire.encode(&Op::Replace { token, old }, form, &mut buffer)?
         }
         7 => {
-            let (token, ttl) = (draw_op(rng).token().to_hex(), rng.u8(1..15).to_string());
-            let args = [b"EVALSHA", MARK.sha1.as_bytes(), b"1", names[0], &token, ttl.as_bytes()];
-            return Ok(args.map(Vec::from).into());
+            let ttl = Ttl::from_millis(rng.u64(1..15)).expect("a legal ttl");
+            let op = Op::Mark { token: draw_op(rng).token(), ttl, is_fill: rng.u8(..4) == 0 };
+            wire.encode(&op, form, &mut buffer)?
         }
         8.. => wire.encode(&draw_op(rng), form, &mut buffer)?,
     };
@@ -144,7 +138,7 @@ fn draw_op(rng: &mut Rng) -> Op {
     let number = if rng.bool() { micros + off } else { micros - off };
     let proposal = Proposal::from_unix_micros(number).ok().filter(|_| rng.bool());
     match rng.u8(..13) {
-        0 if proposal.is_none() && !token.is_shared() => Op::repair(token, ttl),
+        0 if proposal.is_none() && !token.is_shared() => Op::Repair { token, ttl },
         0..=4 => Op::Acquire { token, ttl, proposal },
         5 => Op::Seal { token, fence: Fence::new(number).expect("a fence") },
         6 => Op::Extend { token, ttl },
@@ -157,7 +151,7 @@ fn draw_op(rng: &mut Rng) -> Op {
                 3 => Some(position),
                 4 | 5 if client == SUBSCRIBED => Some(position.of(Waiting::Listens(millis))),
                 4..=7 => Some(position.of(Waiting::Polls(millis))),
-                8 | 9 => Some(position.of(Waiting::Peeks)),
+                8 | 9 => return Op::Peek { token, position },
                 10 => Some(position.of(Waiting::Outside(millis))),
                 11.. => Some(position.of(Waiting::Leaves)),
             };

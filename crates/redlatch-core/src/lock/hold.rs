@@ -208,7 +208,7 @@ impl Hold {
         let token = self.token;
         Some(Command {
             id: CommandId { token, sent: now, round, node, kind: Kind::Repair, joins: false },
-            op: Op::repair(token, config.ttl()),
+            op: Op::Repair { token, ttl: config.ttl() },
             deadline: now.plus_nanos(config.node_timeout_nanos()),
         })
     }

@@ -5,10 +5,12 @@
 //!
 //! The mark replaces the winner's token. But the winner of a race often has its token on only a
 //! bare majority, and the mark must survive the failure of one of these nodes. So the driver also
-//! *fills* the other nodes: it sends them `SET key MARK NX PX ttl`.
+//! *fills* the other nodes, if their key is free.
 
 use core::time::Duration;
 
+use crate::command::Op;
+use crate::lease::{Token, Ttl};
 use crate::quorum::{NodeId, NodeSet, Quorum};
 use crate::time::nanos;
 
@@ -53,7 +55,16 @@ pub struct MarkRound {
     pub nodes: NodeSet,
     /// The ttl of the mark: `keep`, minus the time since the job ended. With the full `keep`, a
     /// late mark would last too long, and make the application skip the job's next scheduled run.
-    pub ttl_ms: u64,
+    pub ttl: Ttl,
+    pub is_fill: bool,
+}
+
+impl MarkRound {
+    /// Returns the round's command, for the winner with this `token`.
+    #[must_use]
+    pub const fn op(&self, token: Token) -> Op {
+        Op::Mark { token, ttl: self.ttl, is_fill: self.is_fill }
+    }
 }
 
 /// Why the driver stops sending the mark.
@@ -114,15 +125,14 @@ impl Marking {
         Ok(MarkRound {
             after: Duration::from_nanos(after),
             nodes: self.quorum.nodes().minus(self.stored).minus(self.rejected),
-            ttl_ms: self.ttl_ms(nanos(elapsed) + after),
+            ttl: self.ttl(nanos(elapsed) + after),
+            is_fill: false,
         })
     }
 
-    /// Returns the nodes that the driver should fill now: it sends them the mark with `SET … NX`.
-    /// No node is returned twice.
+    /// Returns the nodes that the driver should fill now. No node is returned twice.
     ///
-    /// The driver calls this after each reply, even a late one, and when a round is over. A fill
-    /// counts as stored only if its reply is `OK`.
+    /// The driver calls this after each reply, even a late one, and when a round is over.
     pub fn take_fills(&mut self, elapsed: Duration, is_round_over: bool) -> MarkRound {
         let mut nodes = NodeSet::EMPTY;
         if self.may_fill(is_round_over) {
@@ -130,7 +140,7 @@ impl Marking {
             self.filled = self.filled.union(nodes);
             self.on_probation = NodeSet::EMPTY;
         }
-        MarkRound { after: Duration::ZERO, nodes, ttl_ms: self.ttl_ms(nanos(elapsed)) }
+        MarkRound { after: Duration::ZERO, nodes, ttl: self.ttl(nanos(elapsed)), is_fill: true }
     }
 
     /// Returns `true` if the driver may fill the nodes that have rejected the mark.
@@ -149,8 +159,9 @@ impl Marking {
         }
     }
 
-    fn ttl_ms(&self, elapsed_nanos: u64) -> u64 {
-        (nanos(self.keep).saturating_sub(elapsed_nanos) / 1_000_000).max(1)
+    fn ttl(&self, elapsed_nanos: u64) -> Ttl {
+        let millis = nanos(self.keep).saturating_sub(elapsed_nanos) / 1_000_000;
+        Ttl::from_millis(millis.max(1)).unwrap_or(Ttl::LIMIT)
     }
 
     pub fn handle_answer(&mut self, node: NodeId, is_stored: bool) {

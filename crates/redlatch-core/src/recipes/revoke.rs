@@ -11,7 +11,65 @@
 //! keeps its ttl, so a waiter's reservation is gone within 500 ms, and leaves the node free for a
 //! repair.
 
+use crate::command::{Op, Pattern};
+use crate::inspection::{Content, Sighting};
+use crate::lease::Token;
 use crate::quorum::{NodeId, NodeSet, Quorum};
+
+/// What an operator wants revoked, and what the driver has read on the nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Survey<R> {
+    /// The new value of the keys: see [`Token::revoking`].
+    pub token: Token,
+    /// Whether to revoke the locks of other libraries too.
+    pub is_foreign: bool,
+    /// A [`Read`] for each key on each node.
+    pub reads: R,
+}
+
+/// A key on a node, or `None` if the node has failed to report it.
+pub type Read = (NodeId, Option<Sighting>);
+
+impl<R: AsRef<[Read]>> Survey<R> {
+    /// Begins the revocation.
+    ///
+    /// # Errors
+    /// The content of a key that may not be revoked, on any node. No node may then be changed.
+    pub fn begin(&self, quorum: Quorum) -> Result<Revocation, Content> {
+        let contents = self.keys().map(Sighting::content);
+        match contents.max() {
+            Some(Content::Record) => return Err(Content::Record),
+            Some(Content::Foreign) if !self.is_foreign => return Err(Content::Foreign),
+            Some(_) | None => {}
+        }
+
+        let mut revocation = Revocation::new(quorum, self.writers().count() as u32);
+        for (node, key) in self.reads.as_ref() {
+            revocation.handle_read(*node, key.map(|key| key.content() != Content::Free));
+        }
+        Ok(revocation)
+    }
+
+    /// Returns the command of `pass`.
+    pub fn op(&self, pass: Pass) -> Op {
+        let any = if self.is_foreign { Pattern::AnyText } else { Pattern::AnyToken };
+        let writer = pass.writer.and_then(|index| self.writers().nth(index));
+        Op::Replace { token: self.token, old: writer.map_or(any, Pattern::Nonce) }
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &Sighting> + Clone {
+        self.reads.as_ref().iter().filter_map(|(_, key)| key.as_ref())
+    }
+
+    /// Returns the nonce of each writer once.
+    fn writers(&self) -> impl Iterator<Item = [u8; 16]> {
+        let locks = self.keys().filter(|key| key.content() == Content::Lock);
+        let nonces = locks.filter_map(|key| Some(key.token?.nonce()));
+        nonces.clone().enumerate().filter_map(move |(index, nonce)| {
+            nonces.clone().take(index).all(|earlier| earlier != nonce).then_some(nonce)
+        })
+    }
+}
 
 /// The progress of one revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -32,8 +90,8 @@ pub struct Revocation {
     pub has_replaced: bool,
 }
 
-/// One pass. The driver sends a [replacement](crate::inspection::Replacement) to `nodes`, and waits
-/// until all have replied or failed.
+/// One pass. The driver sends [its command](Survey::op) for each key to `nodes`, and waits until
+/// all have replied or failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Pass {
     pub nodes: NodeSet,

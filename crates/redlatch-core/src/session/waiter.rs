@@ -182,7 +182,12 @@ impl Waiter {
             Op::Acquire { .. } => {
                 self.stop();
             }
-            Op::Seal { .. } | Op::Extend { .. } => {}
+            Op::Seal { .. }
+            | Op::Extend { .. }
+            | Op::Repair { .. }
+            | Op::Peek { .. }
+            | Op::Mark { .. }
+            | Op::Replace { .. } => {}
         }
     }
 
@@ -297,7 +302,7 @@ impl Waiter {
         let token = lock.queued_wait()?.token;
         Some(Command {
             id: CommandId { token, sent: now, round: 0, node, kind: Kind::Peek, joins: false },
-            op: Op::Release { token, position: Some(lock.queue_position()?.of(Waiting::Peeks)) },
+            op: Op::Peek { token, position: lock.queue_position()? },
             deadline: now.plus_nanos(lock.config().node_timeout_nanos()),
         })
     }

@@ -5,8 +5,9 @@ use core::fmt;
 use super::keys::{Keys, KeysError, OwnKey};
 use super::script::Script;
 use super::{Form, WireError};
+use crate::command::Pattern;
 use crate::lease::Token;
-use crate::names::{LEAVES, LISTENS, OUTSIDE, PLACE_MS, POLLS};
+use crate::names::{ANY_TOKEN, LEAVES, LISTENS, OUTSIDE, PLACE_MS, POLLS};
 use crate::queue::{QueuePosition, Waiting};
 
 /// The most parts that a command can have: `EVALSHA`, the SHA and the number of keys; two keys for
@@ -116,6 +117,20 @@ impl<'a> Writer<'_, 'a> {
         }
     }
 
+    /// Writes the Lua pattern that `replace.lua` matches values with.
+    pub(super) fn pattern(&mut self, pattern: Pattern) {
+        match pattern {
+            Pattern::Nonce(nonce) => {
+                if let Some(part) = self.take(2 * nonce.len()) {
+                    Token::new(nonce, 1).write_hex(part);
+                    self.push(part);
+                }
+            }
+            Pattern::AnyToken => self.push(ANY_TOKEN.as_bytes()),
+            Pattern::AnyText => self.push(b""),
+        }
+    }
+
     /// Writes `number` in decimal.
     pub(super) fn number(&mut self, number: u64) {
         if let Some(digit) = usize::try_from(number).ok().and_then(|digit| DIGITS.get(digit)) {
@@ -134,7 +149,7 @@ impl<'a> Writer<'_, 'a> {
             None => (LISTENS, PLACE_MS as u16),
             Some(Waiting::Polls(millis)) => (POLLS, millis),
             Some(Waiting::Outside(millis)) => (OUTSIDE, millis),
-            Some(Waiting::Peeks | Waiting::Leaves) => (LEAVES, 1),
+            Some(Waiting::Leaves) => (LEAVES, 1),
         };
         let mut start = self.free.len();
         for (sign, number) in [(b'/', position.as_millis()), (kind, millis.max(1).into())] {

@@ -172,7 +172,9 @@ pub fn decode(op: &Op, reply: i64) -> Option<Reply> {
         (Op::Acquire { proposal, .. }, ACCEPTED) => {
             Some(Reply::Accepted { fence: proposal.map(|proposal| proposal.fence()) })
         }
-        (Op::Extend { .. } | Op::Release { .. }, ACCEPTED) => Some(Reply::Accepted { fence: None }),
+        (Op::Extend { .. } | Op::Repair { .. } | Op::Release { .. }, ACCEPTED) => {
+            Some(Reply::Accepted { fence: None })
+        }
         (Op::Extend { .. } | Op::Release { .. }, REJECTED) => {
             Some(Reply::Rejected { remaining: None, fence: None })
         }

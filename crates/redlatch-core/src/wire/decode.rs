@@ -4,7 +4,7 @@
 //!
 //! | command | reply | when |
 //! | --- | --- | --- |
-//! | acquire | `[ACCEPTED, fence]` | the node has set the key |
+//! | acquire, repair | `[ACCEPTED, fence]` | the node has set the key |
 //! | | `[ACCEPTED, fence, time]` | the same, but the proposed fence is far from the node's time |
 //! | | `[ACCEPTED, fence, time or 0, had_token]` | either of these, with hints |
 //! | | `[REJECTED, left, fence, time]` | another client keeps this one out |
@@ -13,8 +13,9 @@
 //! | seal | `[ACCEPTED, fence]` | the node has the token |
 //! | extend | `[ACCEPTED]` | the node has the token |
 //! | release | `[ACCEPTED]` | the node has deleted the token, or queued the waiter |
-//! | | `[ACCEPTED, standing, left]` | a poller has joined the queue, or peeks at it |
-//! | seal, extend, release | `[REJECTED]` | the node does not have the token |
+//! | release, peek | `[ACCEPTED, standing, left]` | the client is a poller |
+//! | mark, replace | `[ACCEPTED]` | the node has stored the new value |
+//! | seal, extend, release, mark, replace | `[REJECTED]` | the node does not have the token |
 //! | inspect | `[token or nil, left, fence]` | always |
 //!
 //! - `left` is the remaining ttl of the key or the quarantine in milliseconds, or -1 if it has no
@@ -29,7 +30,7 @@
 //!
 //! | command | sent as | reply |
 //! | --- | --- | --- |
-//! | acquire, extend | `SET` | `OK` if accepted, nil if rejected |
+//! | acquire, repair, extend, mark | `SET` | `OK` if accepted, nil if rejected |
 //! | release | `DELEX` or `DELIFEQ` | 1 if accepted, 0 if rejected |
 //! | inspect | `PTTL` | `left`, or -2 for a free key |
 
@@ -44,6 +45,9 @@ use crate::queue::Standing;
 
 /// The time that is reported for a quarantine whose key has no expiry, as after a `PERSIST`.
 const ENDLESS_QUARANTINE: Duration = Duration::from_hours(24);
+
+const YES: Reply = Reply::Accepted { fence: None };
+const NO: Reply = Reply::Rejected { remaining: None, fence: None };
 
 /// One Redis value, as a node returned it. Attributes, maps and pushes never occur in a reply to
 /// these commands. `Debug` hides strings: a token may be among them.
@@ -85,6 +89,18 @@ pub enum Answer {
     ScriptMissing,
 }
 
+impl Answer {
+    /// Returns whether the node has accepted or rejected the command, or `None` if it did neither.
+    #[must_use]
+    pub const fn is_accepted(self) -> Option<bool> {
+        match self {
+            Self::Reply(Reply::Accepted { .. }) => Some(true),
+            Self::Reply(Reply::Rejected { .. }) => Some(false),
+            Self::Reply(Reply::Unknown | Reply::Quarantined { .. }) | Self::ScriptMissing => None,
+        }
+    }
+}
+
 /// The key of a lock on one node, without the token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyState {
@@ -120,35 +136,33 @@ impl Dialect {
     #[must_use]
     pub fn hints(self, op: &Op, value: &Value<'_>) -> Hints {
         use Value::{Array, Int, Nil};
-        let (holder, may_have_had_token) = match (op, *value) {
-            (Op::Acquire { .. }, Array(&[Int(REJECTED), _, _, _, Int(holder)])) => {
-                (Some(holder as u32), false)
+        let mut hints = Hints::default();
+        if op.takes_key() {
+            match *value {
+                Array(&[Int(REJECTED), _, _, _]) => hints.node_millis = node_time(value),
+                Array(&[Int(REJECTED), _, _, _, Int(holder)]) => {
+                    hints.holder = Some(holder as u32);
+                    hints.node_millis = node_time(value);
+                }
+                Array(&[Int(ACCEPTED), _, _, Int(had_token)]) => {
+                    hints.may_have_had_token = had_token != 0;
+                }
+                // Assume that the key may have had our token if the reply does not say. That
+                // applies to a reply without hints, and to a rejected `SET NX`, which fails on our
+                // own token as on any other.
+                Array(&[Int(ACCEPTED), ..]) | Nil => hints.may_have_had_token = true,
+                Array(_) | Int(_) | Value::Bytes(_) | Value::Error(_) => {}
             }
-            (Op::Acquire { .. }, Array(&[Int(ACCEPTED), _, _, Int(had_token)])) => {
-                (None, had_token != 0)
-            }
-            // Assume that the key may have had our token if the reply does not say. That applies to
-            // a reply without hints, and to a rejected `SET NX`, which fails on our own token as on
-            // any other.
-            (Op::Acquire { .. }, Array(&[Int(ACCEPTED), ..]) | Nil) => (None, true),
-            (_, _) => (None, false),
-        };
-        let standing = match (op, *value) {
-            (Op::Release { .. }, Array(&[Int(ACCEPTED), Int(TURN), _])) => Some(Standing::Turn),
-            (Op::Release { .. }, Array(&[Int(ACCEPTED), Int(JOIN), _])) => Some(Standing::Join),
-            (Op::Release { .. }, Array(&[Int(ACCEPTED), Int(ahead), Int(left)])) => {
-                Some(Standing::Behind { ahead: u32::from(ahead as u16), remaining: millis(left) })
-            }
-            (_, _) => None,
-        };
-        let node_millis = match (op, *value) {
-            (
-                Op::Acquire { .. },
-                Array(&[Int(REJECTED), _, _, _] | &[Int(REJECTED), _, _, _, Int(_)]),
-            ) => node_time(value),
-            (_, _) => None,
-        };
-        Hints { holder, may_have_had_token, node_millis, standing }
+        } else if let Op::Release { .. } | Op::Peek { .. } = op
+            && let Array(&[Int(ACCEPTED), Int(standing), Int(left)]) = *value
+        {
+            hints.standing = Some(match standing {
+                TURN => Standing::Turn,
+                JOIN => Standing::Join,
+                ahead => Standing::Behind { ahead: (ahead as u16).into(), remaining: millis(left) },
+            });
+        }
+        hints
     }
 }
 
@@ -176,15 +190,13 @@ impl KeyState {
 
 /// `SET` replies OK or nil. `DELEX` and `DELIFEQ` reply with the number of keys deleted.
 const fn decode_plain(op: &Op, value: &Value<'_>) -> Option<Reply> {
-    match (op, value) {
-        (Op::Acquire { .. } | Op::Extend { .. }, Value::Bytes(_))
-        | (Op::Release { .. }, Value::Int(1)) => Some(Reply::Accepted { fence: None }),
-        (Op::Acquire { .. } | Op::Extend { .. }, Value::Nil)
-        | (Op::Release { .. }, Value::Int(0)) => {
-            Some(Reply::Rejected { remaining: None, fence: None })
-        }
-        (Op::Acquire { .. } | Op::Extend { .. } | Op::Release { .. } | Op::Seal { .. }, _) => None,
-    }
+    let is_accepted = match (op, value) {
+        (Op::Seal { .. }, _) => return None,
+        (Op::Release { .. }, &Value::Int(deleted @ (0 | 1))) => deleted == 1,
+        (Op::Release { .. }, _) | (_, Value::Int(_)) => return None,
+        (_, value) => !matches!(value, Value::Nil),
+    };
+    Some(if is_accepted { YES } else { NO })
 }
 
 /// Scripts return an array that begins with 1 (accepted), 0 (rejected) or 2 (quarantined).
@@ -196,27 +208,26 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
         *place = int;
     }
     match (op, &*ints) {
-        // Ignore the reported fence, because this acquire did not propose one.
-        (Op::Acquire { proposal: None, .. }, [ACCEPTED, _] | [ACCEPTED, _, _, _]) => {
-            Some(Reply::Accepted { fence: None })
+        (Op::Acquire { .. } | Op::Repair { .. }, &[REJECTED, left, fence, _, ..]) => {
+            Some(Reply::Rejected { remaining: millis(left), fence: number(fence) })
         }
+        (Op::Acquire { .. } | Op::Repair { .. }, &[QUARANTINED, left]) => {
+            Some(Reply::Quarantined { remaining: millis(left).unwrap_or(ENDLESS_QUARANTINE) })
+        }
+        // Ignore the reported fence, because the command did not propose one.
+        (
+            Op::Acquire { proposal: None, .. } | Op::Repair { .. },
+            [ACCEPTED, _] | [ACCEPTED, _, _, _],
+        ) => Some(YES),
         // The node may append its time: see `node_time`.
         (Op::Acquire { .. } | Op::Seal { .. }, &[ACCEPTED, fence])
         | (Op::Acquire { .. }, &[ACCEPTED, fence, _] | &[ACCEPTED, fence, _, _]) => {
             Some(Reply::Accepted { fence: Some(number(fence)?) })
         }
-        (Op::Acquire { .. }, &[REJECTED, left, fence, _, ..]) => {
-            Some(Reply::Rejected { remaining: millis(left), fence: number(fence) })
-        }
-        (Op::Acquire { .. }, &[QUARANTINED, left]) => {
-            Some(Reply::Quarantined { remaining: millis(left).unwrap_or(ENDLESS_QUARANTINE) })
-        }
-        (Op::Extend { .. } | Op::Release { .. }, [ACCEPTED])
-        | (Op::Release { .. }, [ACCEPTED, _, _]) => Some(Reply::Accepted { fence: None }),
-        (Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, [REJECTED]) => {
-            Some(Reply::Rejected { remaining: None, fence: None })
-        }
-        (Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. }, _) => None,
+        (Op::Acquire { .. } | Op::Repair { .. }, _) | (Op::Seal { .. }, [ACCEPTED]) => None,
+        (_, [ACCEPTED]) | (Op::Release { .. } | Op::Peek { .. }, [ACCEPTED, _, _]) => Some(YES),
+        (_, [REJECTED]) => Some(NO),
+        (_, _) => None,
     }
 }
 

@@ -38,9 +38,10 @@ impl Dialect {
     /// Returns `true` if `op` is executed by a script.
     pub(super) const fn is_script(self, op: &Op) -> bool {
         match (self, op) {
-            (Self::Scripts { .. }, _) => true,
-            (Self::Plain { .. }, Op::Acquire { .. } | Op::Seal { .. }) => false,
-            (Self::Plain { compare }, Op::Extend { .. } | Op::Release { .. }) => {
+            (_, Op::Mark { is_fill: true, .. }) => false,
+            (Self::Scripts { .. }, _) | (_, Op::Peek { .. } | Op::Replace { .. }) => true,
+            (Self::Plain { .. }, Op::Acquire { .. } | Op::Seal { .. } | Op::Repair { .. }) => false,
+            (Self::Plain { compare }, Op::Extend { .. } | Op::Release { .. } | Op::Mark { .. }) => {
                 matches!(compare, Compare::Script)
             }
         }

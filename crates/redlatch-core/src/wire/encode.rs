@@ -3,10 +3,11 @@
 use super::args::{self, Args, Writer};
 use super::{
     ACQUIRE, ACQUIRE_SEVERAL, Answer, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL,
-    INSPECT, INSPECT_SEVERAL, Keys, MARKER, PEEK, QUARANTINE, RELEASE, RELEASE_SEVERAL, SEAL,
-    SEAL_SEVERAL, SHARED, Value, WireError,
+    INSPECT, INSPECT_SEVERAL, Keys, MARK, MARKER, PEEK, QUARANTINE, RELEASE, RELEASE_SEVERAL,
+    REPLACE, SEAL, SEAL_SEVERAL, SHARED, Value, WireError,
 };
 use crate::command::Op;
+use crate::inspection::Sighting;
 use crate::lease::{Token, Ttl};
 use crate::names::{FENCE, QUEUE, READERS};
 use crate::queue::{QueuePosition, Waiting};
@@ -102,7 +103,8 @@ impl<'a> Wire<'a> {
     /// [`WireError::BufferTooSmall`] if `buffer` is shorter than this command needs
     /// ([`Wire::buffer_len`] is always enough), [`WireError::PlainFence`] if the plain dialect is
     /// asked for a fence, [`WireError::Keys`] if a name has no fence key, `WireError::Shared` if
-    /// `op` is a reader's and the lock cannot be shared.
+    /// `op` is a reader's and the lock cannot be shared, [`WireError::SeveralKeys`] if `op` takes
+    /// only one.
     pub fn encode<'b>(
         &self,
         op: &Op,
@@ -119,12 +121,7 @@ impl<'a> Wire<'a> {
         args::write(buffer, |w| match self.dialect {
             Dialect::Scripts { restart_guard, fence_retention } => {
                 let retention_ms = (nanos(fence_retention) / 1_000_000).min(MAX_RETENTION_MS);
-                if let Op::Release { token, position: Some(position) } = op
-                    && position.waiting() == Some(Waiting::Peeks)
-                    && self.can_queue()
-                {
-                    self.encode_peek(token, *position, form, w);
-                } else if is_shared {
+                if is_shared {
                     self.encode_shared(op, form, restart_guard, retention_ms, w);
                 } else {
                     self.encode_script(op, form, restart_guard, retention_ms, w);
@@ -146,7 +143,8 @@ impl<'a> Wire<'a> {
         let n = names.len() as u64;
         let pick = |one, several| if n == 1 { one } else { several };
         match *op {
-            Op::Acquire { token, ttl, proposal } => {
+            Op::Acquire { token, ttl, .. } | Op::Repair { token, ttl } => {
+                let proposal = if let Op::Acquire { proposal, .. } = op { *proposal } else { None };
                 let fenced = if proposal.is_some() { names } else { &[] };
                 let guard: &[_] = if restart_guard.is_some() { &[MARKER, QUARANTINE] } else { &[] };
                 // The script expects the restart guard's keys from `KEYS[3]` on, after the lock key
@@ -159,11 +157,9 @@ impl<'a> Wire<'a> {
                 guard.iter().for_each(|key| w.guard_key(key, self.application));
                 w.token(&token);
                 let number = proposal.map_or(0, |proposal| proposal.fence().get());
-                // A repair (R22) rewrites a holder's token on a node that has lost it. A repair has
-                // no fence, so the argument for the fence's expiry is unused: send 0 there to flag
-                // the repair.
-                let expiry_ms = (number / 1_000 + retention_ms).max(1);
-                let expiry_ms = if op.is_repair() { 0 } else { expiry_ms };
+                // A repair has no fence that could expire, so an expiry of 0 identifies it.
+                let is_repair = matches!(op, Op::Repair { .. });
+                let expiry_ms = if is_repair { 0 } else { (number / 1_000 + retention_ms).max(1) };
                 let guard_ms = restart_guard.map_or(0, Ttl::millis);
                 w.numbers(&[ttl.millis(), n, number, expiry_ms, guard_ms]);
                 if self.wants_hints {
@@ -191,6 +187,27 @@ impl<'a> Wire<'a> {
                     None => w.number(n),
                 }
             }
+            Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. } if n > 1 => {
+                w.fail(WireError::SeveralKeys);
+            }
+            Op::Peek { token, position } => {
+                let readers = if token.is_shared() { names } else { &[] };
+                w.script(&PEEK, form, names, (QUEUE, names), readers.len());
+                w.own_keys(READERS, readers);
+                w.token(&token);
+                w.number(position.as_millis());
+            }
+            Op::Mark { token, ttl, is_fill: true } => set_if_free(names[0], token.done(), ttl, w),
+            Op::Mark { token, ttl, is_fill: false } => {
+                w.script(&MARK, form, names, (FENCE, &[]), 0);
+                w.token(&token);
+                w.number(ttl.millis());
+            }
+            Op::Replace { token, old } => {
+                w.script(&REPLACE, form, names, (FENCE, &[]), 0);
+                w.token(&token);
+                w.pattern(old);
+            }
         }
     }
 
@@ -204,23 +221,8 @@ impl<'a> Wire<'a> {
                 Some(position.of(Waiting::Outside(millis)))
             }
             Some(Waiting::Outside(_) | Waiting::Leaves) => Some(position),
-            Some(Waiting::Peeks) | None => None,
+            None => None,
         }
-    }
-
-    fn encode_peek(
-        &self,
-        token: &Token,
-        position: QueuePosition,
-        form: Form,
-        w: &mut Writer<'_, 'a>,
-    ) {
-        let names = self.keys.names();
-        let readers = if token.is_shared() { names } else { &[] };
-        w.script(&PEEK, form, names, (QUEUE, names), readers.len());
-        w.own_keys(READERS, readers);
-        w.token(token);
-        w.number(position.as_millis());
     }
 
     fn encode_shared(
@@ -238,6 +240,10 @@ impl<'a> Wire<'a> {
             Op::Seal { fence, .. } => ("seal", 0, fence.get(), None),
             Op::Extend { ttl, .. } => ("extend", ttl.millis(), 0, None),
             Op::Release { .. } => ("release", 0, 0, None),
+            Op::Peek { .. } => return self.encode_script(op, form, None, 0, w),
+            Op::Repair { .. } | Op::Mark { .. } | Op::Replace { .. } => {
+                return w.fail(WireError::Shared);
+            }
         };
         let names = self.keys.names();
         let guard: &[_] = if restart_guard.is_some() { &[MARKER, QUARANTINE] } else { &[] };
@@ -248,10 +254,10 @@ impl<'a> Wire<'a> {
         w.all(&[name.as_bytes()]);
         w.token(&op.token());
         w.numbers(&[ttl, number, retention_ms, restart_guard.map_or(0, Ttl::millis)]);
-        match *op {
-            Op::Acquire { .. } if self.wants_hints => w.number(1),
-            Op::Release { position: Some(position), .. } => w.wait(position),
-            Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } | Op::Release { .. } => {}
+        if self.wants_hints && matches!(op, Op::Acquire { .. }) {
+            w.number(1);
+        } else if let Op::Release { position: Some(position), .. } = *op {
+            w.wait(position);
         }
     }
 
@@ -261,21 +267,16 @@ impl<'a> Wire<'a> {
             (Op::Acquire { proposal: Some(_), .. } | Op::Seal { .. }, _) => {
                 w.fail(WireError::PlainFence);
             }
-            (Op::Acquire { token, ttl, proposal: None }, _) => {
-                w.all(&[b"SET", key]);
-                w.token(&token);
-                w.all(&[b"NX", b"PX"]);
-                w.number(ttl.millis());
+            (Op::Acquire { token, ttl, proposal: None } | Op::Repair { token, ttl }, _) => {
+                set_if_free(key, token, ttl, w);
             }
             // R10: an extension must never shorten the key's life. PX overwrites the expiry, but
             // that is safe here: in this dialect, all extensions of a lock have the same ttl.
             (Op::Extend { token, ttl }, Compare::Delex | Compare::Delifeq) => {
-                w.all(&[b"SET", key]);
-                w.token(&token);
-                w.all(&[b"IFEQ"]);
-                w.token(&token);
-                w.all(&[b"PX"]);
-                w.number(ttl.millis());
+                set_if_equal(key, token, token, ttl, w);
+            }
+            (Op::Mark { token, ttl, is_fill: false }, Compare::Delex | Compare::Delifeq) => {
+                set_if_equal(key, token, token.done(), ttl, w);
             }
             (Op::Release { token, .. }, Compare::Delex) => {
                 w.all(&[b"DELEX", key, b"IFEQ"]);
@@ -285,10 +286,46 @@ impl<'a> Wire<'a> {
                 w.all(&[b"DELIFEQ", key]);
                 w.token(&token);
             }
-            (Op::Extend { .. } | Op::Release { .. }, Compare::Script) => {
+            (Op::Extend { .. } | Op::Release { .. }, Compare::Script)
+            | (Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. }, _) => {
                 self.encode_script(op, form, None, 0, w);
             }
         }
+    }
+
+    /// Encodes an [`Op::Replace`] for a server without scripts. `SET … IFEQ` matches no pattern, so
+    /// the driver first reads the key, and passes the reply as `seen`. Returns `None` if there is
+    /// nothing to replace. Any reply but nil means that the node has replaced the key.
+    ///
+    /// # Errors
+    /// As [`Wire::encode`].
+    pub fn encode_replace_seen<'b>(
+        &self,
+        op: &Op,
+        seen: &Value<'b>,
+        buffer: &'b mut [u8],
+    ) -> Result<Option<Args<'b>>, WireError>
+    where
+        'a: 'b,
+    {
+        let (Op::Replace { token, old }, Some(sighting)) = (op, Sighting::of(seen)) else {
+            return Ok(None);
+        };
+        if sighting.key.remaining.is_none() || !old.matches(sighting.token) {
+            return Ok(None);
+        }
+
+        let args = args::write(buffer, |w| {
+            w.all(&[b"SET", self.keys.names()[0]]);
+            w.token(token);
+            if let Value::Array([Value::Bytes(value), ..]) = seen {
+                w.all(&[b"IFEQ", value, b"KEEPTTL"]);
+            } else {
+                // The user may read only the key's ttl.
+                w.all(&[b"XX", b"KEEPTTL"]);
+            }
+        });
+        args.map(Some)
     }
 
     /// As [`Dialect::decode`].
@@ -349,6 +386,22 @@ impl<'a> Wire<'a> {
         });
         args.map(Some)
     }
+}
+
+fn set_if_free<'a>(key: &'a [u8], token: Token, ttl: Ttl, w: &mut Writer<'_, 'a>) {
+    w.all(&[b"SET", key]);
+    w.token(&token);
+    w.all(&[b"NX", b"PX"]);
+    w.number(ttl.millis());
+}
+
+fn set_if_equal<'a>(key: &'a [u8], old: Token, new: Token, ttl: Ttl, w: &mut Writer<'_, 'a>) {
+    w.all(&[b"SET", key]);
+    w.token(&new);
+    w.all(&[b"IFEQ"]);
+    w.token(&old);
+    w.all(&[b"PX"]);
+    w.number(ttl.millis());
 }
 
 /// The cap on the fence retention, a hundred years. Redis rejects an expiry that overflows its

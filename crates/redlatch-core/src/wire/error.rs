@@ -14,6 +14,8 @@ pub enum WireError {
     PlainFence,
     /// The plain dialect was given several keys.
     PlainKeys,
+    /// A peek, a mark or a replacement was given several keys.
+    SeveralKeys,
     /// The keys are not valid for this command.
     Keys(KeysError),
     /// The lock cannot be shared: it uses the plain dialect, has several keys, or has a name that
@@ -31,6 +33,7 @@ impl fmt::Display for WireError {
             Self::PlainKeys => f.write_str(
                 "the plain dialect locks one resource at a time; use the scripts dialect for several",
             ),
+            Self::SeveralKeys => f.write_str("this command takes one key at a time"),
             Self::Keys(error) => error.fmt(f),
             Self::Shared => f.write_str(
                 "a shared lock needs the scripts dialect and one resource, whose name has braces \

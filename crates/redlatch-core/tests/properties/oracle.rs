@@ -316,12 +316,17 @@ impl Oracle {
         let lives_until = now.saturating_add(self.setup.ttl_ms * MILLI);
         let limit = now.saturating_add(self.setup.node_timeout);
         ensure!(deadline <= limit, "{command:?} may take longer than a node may (R9)");
-        if let Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } = command.op {
+        if let Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } | Op::Repair { ttl, .. } =
+            command.op
+        {
             ensure!(ttl.millis() == self.setup.ttl_ms, "{command:?}: another ttl");
         }
         let (majority, is_renewed) = (self.setup.majority(), self.setup.max_hold.is_some());
         match command.op {
-            Op::Acquire { token, .. } if command.op.is_repair() => {
+            Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. } => {
+                ensure!(false, "{command:?} is no command of a lock");
+            }
+            Op::Repair { token, .. } => {
                 let held = is_renewed && lease.is_some_and(|lease| lease.token == token);
                 ensure!(held, "{command:?}, but no such lease is being renewed (R22)");
                 let Some(history) = self.of(&token) else { return Ok(()) };
@@ -432,7 +437,8 @@ impl Oracle {
         let is_accepted = matches!(reply, Reply::Accepted { .. });
         let majority = self.setup.majority();
         match handed.command.op {
-            Op::Acquire { token, .. } if handed.command.op.is_repair() => {
+            Op::Peek { .. } | Op::Mark { .. } | Op::Replace { .. } => {}
+            Op::Repair { token, .. } => {
                 let Some(history) = self.of(&token) else { return };
                 history.nodes[index].has_shown_token |= is_accepted;
             }

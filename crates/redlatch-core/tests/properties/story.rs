@@ -240,7 +240,7 @@ impl Number {
                 Fence::new(proposal.fence().get() + more)
             }
             (Self::Above(more), Op::Seal { fence, .. }) => Fence::new(fence.get() + more),
-            (Self::Above(_), Op::Acquire { .. } | Op::Extend { .. } | Op::Release { .. }) => None,
+            (Self::Above(_), _) => None,
         }
     }
 }

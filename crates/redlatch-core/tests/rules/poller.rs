@@ -83,12 +83,9 @@ fn a_slow_answer_does_not_move_a_waiter_but_a_clock_that_was_set_does() {
 
 #[test]
 fn the_answer_to_a_peek_decides_what_a_poller_sends_next() {
-    for (standing, expected) in [
-        (BEHIND, &[Some(Waiting::Peeks)][..]),
-        (Standing::Join, &[Some(Waiting::Polls(6_000)); 3]),
-        // When it is the poller's turn, it sends acquires, which have no `Waiting`.
-        (Standing::Turn, &[None; 3]),
-    ] {
+    for (standing, expected) in
+        [(BEHIND, &["peek"][..]), (Standing::Join, &["join"; 3]), (Standing::Turn, &["acquire"; 3])]
+    {
         let (mut session, mut list, mut commands) = rejected(1_790_000_000_000, [None; 2]);
         for (now, standing) in [(ms(20), BEHIND), (ms(40), standing)] {
             let mut hints = Hints::default();
@@ -102,7 +99,13 @@ fn the_answer_to_a_peek_decides_what_a_poller_sends_next() {
                 commands = drain(&mut session);
             }
         }
-        let sent: Vec<_> = commands.iter().map(|it| position(it)?.waiting()).collect();
+        let name = |it: &Command| match (it.op, position(it).and_then(QueuePosition::waiting)) {
+            (Op::Peek { .. }, _) => "peek",
+            (Op::Acquire { .. }, _) => "acquire",
+            (_, Some(Waiting::Polls(6_000))) => "join",
+            (_, _) => "another",
+        };
+        let sent: Vec<_> = commands.iter().map(name).collect();
         assert_eq!(sent, expected, "{standing:?}");
     }
 }

@@ -46,7 +46,13 @@ fn told(commands: &[Command]) -> Vec<(&'static str, u32)> {
             Op::Acquire { token, .. } => ("acquire", token.attempt()),
             Op::Release { token, position: None } => ("leave", token.attempt()),
             Op::Release { token, position: Some(SINCE) } => ("queue", token.attempt()),
-            Op::Release { .. } | Op::Seal { .. } | Op::Extend { .. } => panic!("{command:?}"),
+            Op::Release { .. }
+            | Op::Seal { .. }
+            | Op::Extend { .. }
+            | Op::Repair { .. }
+            | Op::Peek { .. }
+            | Op::Mark { .. }
+            | Op::Replace { .. } => panic!("{command:?}"),
         })
         .collect();
     told.dedup();

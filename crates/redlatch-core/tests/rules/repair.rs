@@ -1,7 +1,7 @@
 //! The repair of nodes that have lost a held lock's key, and their probation (R22).
 
 use redlatch_core::recipes::mark::{MarkEnd, Marking};
-use redlatch_core::{Command, Config, Event, Lock, Loss, NodeList, Renewal, Reply};
+use redlatch_core::{Command, Config, Event, Lock, Loss, NodeList, Op, Renewal, Reply};
 
 use crate::support::{
     NO, Rig, UNKNOWN, YES, config, millis, node, quarantined, set, targets, token,
@@ -26,7 +26,7 @@ fn repairing() -> Rig {
 
     let commands = rig.commands();
     assert_eq!(targets(&commands), set([2]));
-    assert!(commands[0].op.is_repair() && commands[0].op.token() == token(1));
+    assert!(matches!(commands[0].op, Op::Repair { token: own, .. } if own == token(1)));
     rig
 }
 
@@ -103,7 +103,7 @@ fn a_distant_node_is_repaired_although_the_work_extends_before_each_of_its_repli
         rig.event();
 
         for command in std::mem::take(&mut in_flight) {
-            has_key |= command.op.is_repair();
+            has_key |= matches!(command.op, Op::Repair { .. });
             rig.reply(&command, if has_key { YES } else { NO });
         }
         in_flight.extend(rig.commands().into_iter().filter(|it| it.id.node() == node(2)));

@@ -89,10 +89,7 @@ pub(crate) fn quarantined(remaining: u64) -> Reply {
 
 /// Returns the token that `command` releases, if it is a release.
 pub(crate) fn released(command: &Command) -> Option<Token> {
-    match command.op {
-        Op::Release { token, .. } => Some(token),
-        Op::Acquire { .. } | Op::Seal { .. } | Op::Extend { .. } => None,
-    }
+    if let Op::Release { token, .. } = command.op { Some(token) } else { None }
 }
 
 /// The nodes that `commands` go to.

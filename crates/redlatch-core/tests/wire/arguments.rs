@@ -2,11 +2,11 @@
 
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL, Form,
-    INSPECT, INSPECT_SEVERAL, Keys, PEEK, RELEASE, RELEASE_SEVERAL, SEAL, SEAL_SEVERAL, Script,
-    Value, Wire, WireError, all_scripts, encode_declare_fresh,
+    INSPECT, INSPECT_SEVERAL, Keys, MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, SEAL,
+    SEAL_SEVERAL, Script, Value, Wire, WireError, all_scripts, encode_declare_fresh,
 };
 use redlatch_core::{
-    Config, Fence, Instant, Lock, Op, Proposal, QueuePosition, Quorum, Token, Ttl, Waiting,
+    Config, Fence, Instant, Lock, Op, Pattern, Proposal, QueuePosition, Quorum, Token, Ttl, Waiting,
 };
 
 use crate::{
@@ -22,6 +22,8 @@ fn wire<'a>(names: &[&'a [u8]], dialect: Dialect) -> Wire<'a> {
 fn text(args: &[&[u8]]) -> String {
     let names = [
         (ACQUIRE, "ACQUIRE"),
+        (MARK, "MARK"),
+        (REPLACE, "REPLACE"),
         (SEAL, "SEAL"),
         (EXTEND, "EXTEND"),
         (RELEASE, "RELEASE"),
@@ -102,22 +104,55 @@ fn scripts_for_one_key_name_it_literally() {
 
 #[test]
 fn a_release_says_how_its_client_waits() {
-    for (waiting, script, arguments) in [
-        (Waiting::Polls(6_000), "RELEASE", "p6000/1700"),
-        (Waiting::Polls(0), "RELEASE", "p1/1700"),
-        (Waiting::Listens(250), "RELEASE", "l250/1700"),
-        (Waiting::Outside(250), "RELEASE", "o250/1700"),
-        (Waiting::Leaves, "RELEASE", "x1/1700"),
-        (Waiting::Peeks, "PEEK", "1700"),
+    for (waiting, arguments) in [
+        (Waiting::Polls(6_000), "p6000/1700"),
+        (Waiting::Polls(0), "p1/1700"),
+        (Waiting::Listens(250), "l250/1700"),
+        (Waiting::Outside(250), "o250/1700"),
+        (Waiting::Leaves, "x1/1700"),
     ] {
         let position = Some(QueuePosition::since_millis(1_700).of(waiting));
         let op = Op::Release { token: TOKEN, position };
-        let expected = format!("EVALSHA {script} 2 r redlatch:queue:{{r}} TOKEN {arguments}");
+        let expected = format!("EVALSHA RELEASE 2 r redlatch:queue:{{r}} TOKEN {arguments}");
         assert_eq!(encoded(&[b"r"], Dialect::SCRIPTS, &op, Form::Sha1), expected);
         // This name has no queue: because of its stray `}`, no hash tag can put a queue key into
         // its cluster slot.
         let plain = encoded(&[b"a}b"], Dialect::SCRIPTS, &op, Form::Sha1);
         assert_eq!(plain, "EVALSHA RELEASE 1 a}b TOKEN 1");
+    }
+}
+
+#[test]
+fn repairs_peeks_marks_and_replacements_take_their_arguments_in_order() {
+    let (token, ttl) = (TOKEN, Ttl::from_millis(900).unwrap());
+    let (nonce, done) = (&HEX[..32], format!("{}fffffffe", &HEX[..32]));
+    let (scripts, plain) = (Dialect::SCRIPTS, Dialect::Plain { compare: Compare::Delex });
+    let peek = Op::Peek { token, position: QueuePosition::since_millis(1_700) };
+    let mark = |is_fill| Op::Mark { token, ttl, is_fill };
+    let replace = |old| Op::Replace { token, old };
+
+    for (dialect, op, expected) in [
+        (scripts, Op::Repair { token, ttl }, "EVALSHA ACQUIRE 1 r TOKEN 900 1 0 0 0".to_owned()),
+        (plain, Op::Repair { token, ttl }, "SET r TOKEN NX PX 900".to_owned()),
+        (scripts, peek, "EVALSHA PEEK 2 r redlatch:queue:{r} TOKEN 1700".to_owned()),
+        (scripts, mark(false), "EVALSHA MARK 1 r TOKEN 900".to_owned()),
+        (plain, mark(false), format!("SET r {done} IFEQ TOKEN PX 900")),
+        (scripts, mark(true), format!("SET r {done} NX PX 900")),
+        (
+            scripts,
+            replace(Pattern::Nonce(TOKEN.nonce())),
+            format!("EVALSHA REPLACE 1 r TOKEN {nonce}"),
+        ),
+        (scripts, replace(Pattern::AnyToken), "EVALSHA REPLACE 1 r TOKEN ^[0-9a-f]*$".to_owned()),
+        (scripts, replace(Pattern::AnyText), "EVALSHA REPLACE 1 r TOKEN ".to_owned()),
+    ] {
+        assert_eq!(encoded(&[b"r"], dialect, &op, Form::Sha1), expected);
+    }
+
+    let several = Wire::new(Keys::new(&[b"{o}a", b"{o}b"]).unwrap(), scripts).unwrap();
+    for op in [peek, mark(false), mark(true), replace(Pattern::AnyToken)] {
+        let error = several.encode(&op, Form::Sha1, &mut [0; 512]).err();
+        assert_eq!(error, Some(WireError::SeveralKeys));
     }
 }
 
@@ -361,7 +396,12 @@ fn buffer_len_is_enough_for_the_largest_command() {
         let retention = match op {
             Op::Acquire { .. } => Proposal::MAX / 1_000 + century,
             Op::Seal { .. } => century,
-            Op::Extend { .. } | Op::Release { .. } => continue,
+            Op::Extend { .. }
+            | Op::Repair { .. }
+            | Op::Release { .. }
+            | Op::Peek { .. }
+            | Op::Mark { .. }
+            | Op::Replace { .. } => continue,
         };
         assert!(args.as_slice().contains(&retention.to_string().as_bytes()), "{op:?}");
     }

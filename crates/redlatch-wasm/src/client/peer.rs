@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::wire::{MARK, MISSING_SCRIPT, ScriptCall, ScriptFailure};
+use redlatch_core::wire::{MISSING_SCRIPT, ScriptCall, ScriptFailure};
 
 use crate::nodes::{AnyNode, Node, NodeError, Purpose, Value};
 
@@ -41,18 +41,16 @@ impl Peer {
         self.node.explain_wait(timeout)
     }
 
-    /// Sends a command. If it is an `EVALSHA` that the node refuses, tries `EVAL`.
+    /// Sends a command that changes no lock.
     pub(super) async fn send(
         &self,
         command: Vec<Vec<u8>>,
         timeout: Duration,
     ) -> Result<Value, NodeError> {
-        let is_mark = command.get(1).is_some_and(|it| it == MARK.sha1.as_bytes());
-        let purpose = if is_mark { Purpose::Mark } else { Purpose::Other };
-        self.send_for(purpose, command, timeout, &|| true).await
+        self.send_for(Purpose::Other, command, timeout, &|| true).await
     }
 
-    /// Like `send`, for a command whose purpose is known.
+    /// Sends a command. If it is an `EVALSHA` that the node refuses, tries `EVAL`.
     ///
     /// If the connection breaks, the command is replayed once on a new connection, because the old
     /// one may have been dead before the command was sent. The lock's own retries are not enough:

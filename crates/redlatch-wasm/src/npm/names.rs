@@ -49,8 +49,9 @@ pub enum Op {
 impl Op {
     pub(super) const fn of(command: &Command) -> Self {
         match command {
-            Command::Acquire { .. } if command.is_repair() => Self::Repair,
             Command::Acquire { .. } => Self::Acquire,
+            Command::Repair { .. } => Self::Repair,
+            Command::Peek { .. } => Self::Wait,
             Command::Seal { .. } => Self::Seal,
             Command::Extend { .. } => Self::Extend,
             Command::Release { position: Some(position), .. }
@@ -58,7 +59,9 @@ impl Op {
             {
                 Self::Wait
             }
-            Command::Release { .. } => Self::Release,
+            Command::Release { .. } | Command::Mark { .. } | Command::Replace { .. } => {
+                Self::Release
+            }
         }
     }
 }

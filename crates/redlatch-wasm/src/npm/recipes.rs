@@ -3,23 +3,27 @@
 //! A key is passed as two arguments: its `value`, and its remaining ttl, `left`. `left` is negative
 //! if there is no key, and infinite if the key never expires.
 
+use alloc::vec;
+use alloc::vec::Vec;
+use core::iter;
 use core::time::Duration;
 
-use redlatch_core::inspection::Sighting;
+use redlatch_core::inspection::{self, Content, Sighting};
 use redlatch_core::recipes::Failure;
 use redlatch_core::recipes::lead::Candidacy;
 use redlatch_core::recipes::mark::Marking;
 use redlatch_core::recipes::once::{self, Contest, Step};
-use redlatch_core::recipes::revoke::Revocation;
+use redlatch_core::recipes::revoke::{RevocationEnd, Survey};
 use redlatch_core::recipes::semaphore::{self, Search};
-use redlatch_core::wire::KeyState;
-use redlatch_core::{NodeId, Token};
+use redlatch_core::wire::{Dialect, KeyState};
+use redlatch_core::{NodeId, Op, Token, Ttl};
 use wasm_bindgen::prelude::*;
 
 use super::host::{Client, Core};
 use super::imports::{Output, Steps};
 use super::names::{Progress, StepKind};
 use super::values::{bit, bits, duration, link_of, millis, or_negative, texts, write};
+use crate::driver::{Query, Target};
 use crate::requests;
 
 #[wasm_bindgen]
@@ -29,36 +33,55 @@ impl Core {
         sighting(value, left).content() as u32
     }
 
-    /// As [`Content::may_revoke`](redlatch_core::inspection::Content::may_revoke).
-    pub fn may_revoke(&self, value: &[u8], left: f64, is_foreign: bool) -> bool {
-        sighting(value, left).content().may_revoke(is_foreign)
+    /// Returns [`inspection::is_held`] as 1 or 0, or -1 if more nodes have to reply.
+    pub fn is_held(&self, with_token: u32, without_token: u32, on_probation: u32) -> i32 {
+        let [with, without, on_probation] =
+            [with_token, without_token, on_probation].map(|it| self.0.nodes(it));
+        inspection::is_held(self.0.quorum, with, without, on_probation).map_or(-1, i32::from)
     }
 
-    /// Outputs [`Revocation::next_pass`]. The step's kind is a `RevocationEnd` if the revocation
-    /// has ended. Otherwise it is -1, followed by the pass's stage, its nodes, and its writer or
-    /// -1.
-    #[expect(clippy::too_many_arguments, reason = "they are the fields of the state")]
-    pub fn revocation_step(
-        &self,
-        steps: &Steps,
-        occupied: u32,
-        writers: u32,
-        failed: u32,
-        replaced: u32,
-        stage: u32,
-        has_replaced: bool,
-    ) {
-        let [occupied, failed, replaced] = [occupied, failed, replaced].map(|it| self.0.nodes(it));
-        let quorum = self.0.quorum;
-        let mut revocation =
-            Revocation { quorum, occupied, writers, failed, replaced, stage, has_replaced };
+    /// Starts a [`Revocation`](redlatch_core::recipes::revoke::Revocation), replacing any earlier
+    /// one of this `Core`. Returns the `Content` that may not be revoked, or -1.
+    ///
+    /// `values` and `left` have each key on all nodes, one key after the other. `left` is `NaN` if
+    /// the node has failed.
+    pub fn revocation(&self, token: &[u8], is_foreign: bool, values: &[u8], left: &[f64]) -> i32 {
+        let Ok(token) = Token::from_hex(token) else { return Content::Record as i32 };
+        let mut reads = Vec::new();
+        let nodes = iter::repeat(self.0.quorum.nodes()).flatten();
+        for (node, (value, left)) in nodes.zip(texts(values).iter().zip(left)) {
+            reads.push((node, (!left.is_nan()).then(|| sighting(value, *left))));
+        }
 
+        let survey = Survey { token, is_foreign, reads };
+        match survey.begin(self.0.quorum) {
+            Ok(revocation) => drop(self.0.revocation.replace(Some((survey, revocation)))),
+            Err(content) => return content as i32,
+        }
+        -1
+    }
+
+    /// Begins the revocation's next pass, and outputs its command for each of the keys `names`.
+    /// Returns the pass's nodes as a bit mask, or the bitwise complement of a `RevocationEnd`.
+    pub fn revocation_pass(&self, output: &Output, names: &[u8]) -> i32 {
+        let Some((survey, revocation)) = &mut *self.0.revocation.borrow_mut() else {
+            return !(RevocationEnd::NoQuorum as i32);
+        };
         match revocation.next_pass() {
             Ok(pass) => {
-                let writer = pass.writer.map_or(-1.0, |index| index as f64);
-                steps.step(-1, revocation.stage.into(), bits(pass.nodes).into(), writer, 0.0);
+                texts(names).into_iter().for_each(|name| write_op(output, name, survey.op(pass)));
+                bits(pass.nodes) as i32
             }
-            Err(end) => steps.step(end as i32, 0.0, 0.0, 0.0, 0.0),
+            Err(end) => !(end as i32),
+        }
+    }
+
+    /// Records whether a node has replaced a key in this pass, unless it `has_failed`.
+    pub fn revocation_reply(&self, node: usize, is_replaced: bool, has_failed: bool) {
+        if let (Some((_, revocation)), Some(node)) =
+            (&mut *self.0.revocation.borrow_mut(), NodeId::new(node))
+        {
+            revocation.handle_reply(node, (!has_failed).then_some(is_replaced));
         }
     }
 
@@ -110,8 +133,22 @@ impl Core {
             ..Marking::new(self.0.quorum, duration(keep), duration(validity), is_http)
         };
         match marking.next(duration(elapsed), is_awaited) {
-            Ok(round) => steps.step(-1, millis(round.after), round.ttl_ms as f64, 0.0, 0.0),
+            Ok(round) => steps.step(-1, millis(round.after), round.ttl.millis() as f64, 0.0, 0.0),
             Err(end) => steps.step(end as i32, 0.0, 0.0, 0.0, 0.0),
+        }
+    }
+
+    /// Outputs the command of an [`Op::Mark`] for the key `name`.
+    pub fn mark_command(
+        &self,
+        output: &Output,
+        name: &[u8],
+        token: &[u8],
+        ttl: f64,
+        is_fill: bool,
+    ) {
+        if let (Ok(token), Ok(ttl)) = (Token::from_hex(token), Ttl::new(duration(ttl))) {
+            write_op(output, name.to_vec(), Op::Mark { token, ttl, is_fill });
         }
     }
 
@@ -267,6 +304,11 @@ impl Core {
         let spent = contest.spent_requests();
         steps.step(kind as i32, millis(after), detail, obstacle.into(), spent.into());
     }
+}
+
+fn write_op(output: &Output, name: Vec<u8>, op: Op) {
+    let target = Target { names: vec![name], key_prefix: 0, dialect: Dialect::SCRIPTS };
+    target.encode(Query::Op(&op), |args| write(output, args));
 }
 
 fn sighting(value: &[u8], left: f64) -> Sighting {

@@ -54,7 +54,7 @@ impl LockContext {
         raw: &redis::Value,
     ) -> (Answer, Hints) {
         resp::with_value(raw, |value| {
-            if let Op::Acquire { .. } = op {
+            if op.takes_key() {
                 self.observe_clock(id, value);
             }
             (dialect.decode(op, value), dialect.hints(op, value))

@@ -7,10 +7,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::inspection::Replacement;
 use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking};
 use redlatch_core::recipes::once;
-use redlatch_core::wire::MARK;
 use redlatch_core::{Instant, Loss, NodeId, Token};
 use redlatch_types::Error;
 
@@ -19,8 +17,8 @@ use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem};
 use crate::engine::LockContext;
 use crate::guard::Guard;
-use crate::inspect::query;
-use crate::node::{Connection, Node, NodeError, resp, run_script};
+use crate::inspect::{query, run};
+use crate::node::{Connection, Node, NodeError};
 use crate::recorder::End;
 
 impl Redlatch {
@@ -114,7 +112,7 @@ impl Mark {
                 return MarkEnd::Unconfirmed;
             }
 
-            self.send(round, false);
+            self.send(round);
             self.collect(false).await;
         }
     }
@@ -122,12 +120,11 @@ impl Mark {
     /// Collects replies until no command is pending. Unless `wants_all` is set, returns as soon as
     /// the result is decided.
     ///
-    /// A node that has no key for the lock rejects the marker. Once `Marking` allows it, this
-    /// writes the marker to such nodes with `fill`.
+    /// Meanwhile, fills the nodes that have rejected the marker, once `Marking` allows it.
     async fn collect(&mut self, wants_all: bool) {
         loop {
             let fills = self.marking.take_fills(self.elapsed(), self.pending.is_empty());
-            self.send(fills, true);
+            self.send(fills);
             if !wants_all && self.marking.end().is_some() {
                 return;
             }
@@ -145,19 +142,15 @@ impl Mark {
         }
     }
 
-    fn send(&self, MarkRound { nodes, ttl_ms, .. }: MarkRound, is_fill: bool) {
-        for id in nodes {
+    fn send(&self, round: MarkRound) {
+        for id in round.nodes {
             let keys = self.keys.clone();
             let token = self.token;
             let store_all = async move {
                 let mut is_stored = true;
                 for key in &*keys {
                     let node = &key.nodes[id.index()];
-                    let result = if is_fill {
-                        fill(node, key, token, ttl_ms).await
-                    } else {
-                        store(node, key, token, ttl_ms).await
-                    };
+                    let result = store(node, key, round, token).await;
                     is_stored &= result.map_err(|error| error.explained(node.name()))?;
                 }
                 Ok(is_stored)
@@ -171,56 +164,21 @@ impl Mark {
     }
 }
 
-/// Stores the done marker on a node that has no key. Returns `false` if the node has a key.
-async fn fill(
-    node: &Arc<Node>,
-    key: &LockContext,
-    token: Token,
-    ttl_ms: u64,
-) -> Result<bool, NodeError> {
-    let name = key.resources.names().next().unwrap_or_default();
-    let mark = token.done().to_hex();
-    let set = &redis::cmd("SET").arg(name).arg(&mark[..]).arg("NX").arg("PX").arg(ttl_ms).clone();
-    let reply = query(node, |it| async move { Ok(node.send(&it, set.clone()).await?) }).await?;
-    Ok(reply != redis::Value::Nil)
-}
-
-/// Replaces the lock's token with the done marker on one node. Returns `false` if the key holds
-/// neither the token nor the marker.
+/// Sends one round's command for one key. Returns `true` if the node has the marker.
 async fn store(
     node: &Arc<Node>,
     key: &LockContext,
+    round: MarkRound,
     token: Token,
-    ttl_ms: u64,
 ) -> Result<bool, NodeError> {
-    let name = key.resources.names().next().unwrap_or_default();
     query(node, move |connection: Connection| async move {
-        if !key.dialect.has_scripts(connection.compare) {
-            return store_plain(node, &connection, name, token, ttl_ms).await;
+        let is_stored = run(key, node, &connection, round.op(token)).await?;
+        if is_stored || round.is_fill || key.dialect.has_scripts(connection.compare) {
+            return Ok(is_stored);
         }
 
-        let mut command = redis::cmd("EVALSHA");
-        command.arg(MARK.sha1).arg(1).arg(name).arg(&token.to_hex()[..]).arg(ttl_ms);
-        let reply = run_script(node, &connection, command).await?;
-        Ok(resp::with_value(&reply, Replacement::is_accepted))
+        // `SET … IFEQ` compares with one value. The key may hold the marker of an earlier round.
+        run(key, node, &connection, round.op(token.done())).await
     })
     .await
-}
-
-async fn store_plain(
-    node: &Arc<Node>,
-    connection: &Connection,
-    name: &[u8],
-    token: Token,
-    ttl_ms: u64,
-) -> Result<bool, NodeError> {
-    let mark = token.done().to_hex();
-    for old in [token.to_hex(), mark] {
-        let mut command = redis::cmd("SET");
-        command.arg(name).arg(&mark[..]).arg("IFEQ").arg(&old[..]).arg("PX").arg(ttl_ms);
-        if node.send(connection, command).await? != redis::Value::Nil {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch_core::inspection::{Replacement, Sighting};
+use redlatch_core::inspection::Sighting;
+use redlatch_core::{Op, Token};
 use redlatch_types::{Error, Resources, Revoker, Vote};
 
 use crate::client::Redlatch;
-use crate::engine::LockContext;
+use crate::engine::{LockContext, command};
 use crate::lease::LeaseParts;
-use crate::node::{Connection, Node, NodeError, resp, run_script};
+use crate::node::{Connection, Node, NodeError, resp};
 use crate::{clock, inspect};
 
 /// The ttl of the lease that `revoke_now` builds in order to release the lock. It only has to
@@ -89,20 +90,20 @@ impl Redlatch {
         now: bool,
     ) -> Result<bool, Error> {
         resources.prefixed(&self.inner.key_prefix).keys()?;
-        let revocation = Replacement::revoke(self.nonce()?, is_foreign);
+        let token = Token::revoking(self.nonce()?);
 
         let (nodes, quorum) = (self.inner.nodes.clone(), self.inner.quorum);
         let keys = self.keys(&resources);
         let revoke = async move {
             let reads = join_all(nodes.iter().map(|node| read(&keys, node))).await;
-            let mut revoker = Revoker::new(quorum, revocation, is_foreign, reads)?;
+            let mut revoker = Revoker::new(quorum, token, is_foreign, reads)?;
             loop {
-                let (ids, replacement) = match revoker.next_pass() {
+                let (ids, op) = match revoker.next_pass() {
                     Ok(pass) => pass,
                     Err(end) => return Ok((revoker, end)),
                 };
 
-                let replies = ids.iter().map(|id| replace(&nodes[id.index()], &keys, replacement));
+                let replies = ids.iter().map(|id| replace(&nodes[id.index()], &keys, op));
                 for (id, reply) in ids.iter().zip(join_all(replies).await) {
                     revoker.handle_reply(id, reply);
                 }
@@ -117,7 +118,6 @@ impl Redlatch {
 
         if is_revoked && now {
             // The keys have our token now, so a normal release frees them and notifies waiters.
-            let token = revocation.token;
             let valid_until = clock::system_time() + RELEASE_TTL;
             let parts = LeaseParts {
                 resources,
@@ -149,15 +149,11 @@ async fn read(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Vec<Sightin
     Ok(sightings)
 }
 
-/// Applies `replacement` to these keys on one node. Returns `false` if it matches no key.
-async fn replace(
-    node: &Arc<Node>,
-    keys: &[Arc<LockContext>],
-    replacement: Replacement,
-) -> Result<bool, Vote> {
+/// Applies `op` to these keys on one node. Returns `false` if it matches no key.
+async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], op: Op) -> Result<bool, Vote> {
     let mut is_replaced = false;
     for key in keys {
-        let replace = |connection| replace_key(node, connection, key, replacement);
+        let replace = |connection| replace_key(node, connection, key, op);
         is_replaced |= inspect::query(node, replace).await.map_err(|it| failure(&it))?;
     }
     Ok(is_replaced)
@@ -171,28 +167,20 @@ async fn replace_key(
     node: &Arc<Node>,
     connection: Connection,
     key: &LockContext,
-    replacement: Replacement,
+    op: Op,
 ) -> Result<bool, NodeError> {
-    let name = key.resources.names().next().unwrap_or_default();
     if key.dialect.has_scripts(connection.compare) {
-        let script = replacement.encode(name, |args| redis::Cmd::new().arg(args).clone());
-        let reply = run_script(node, &connection, script).await?;
-        return Ok(resp::with_value(&reply, Replacement::is_accepted));
+        return inspect::run(key, node, &connection, op).await;
     }
 
-    // The plain dialect without scripts: read the key, and then replace what was read.
-    let reply = inspect::read_key(key, node, &connection, false).await?;
-    if !replacement.applies_to(&inspect::sighting(&reply)?) {
-        return Ok(false);
+    let seen = inspect::read_key(key, node, &connection, false).await?;
+    let wire = key.wire(key.dialect.with(connection.compare)).map_err(NodeError::new)?;
+    let replace = resp::with_value(&seen, |seen| {
+        let mut buffer = vec![0; wire.buffer_len()];
+        wire.encode_replace_seen(&op, seen, &mut buffer).map(|args| args.as_ref().map(command))
+    });
+    match replace.map_err(NodeError::new)? {
+        Some(replace) => Ok(node.send(&connection, replace).await? != redis::Value::Nil),
+        None => Ok(false),
     }
-
-    let mut command = redis::cmd("SET");
-    command.arg(name).arg(&replacement.token.to_hex()[..]);
-    match reply.as_sequence() {
-        Some([redis::Value::BulkString(seen), ..]) => command.arg("IFEQ").arg(seen),
-        // The user may read only the key's ttl.
-        Some(_) | None => command.arg("XX"),
-    };
-    command.arg("KEEPTTL");
-    Ok(node.send(&connection, command).await? != redis::Value::Nil)
 }

@@ -199,13 +199,8 @@ impl PlantedLock {
                 self.halve_ttl_if_first_extension(&mut command);
             }
 
-            (
-                LockBug::SameToken,
-                Op::Acquire { token, .. }
-                | Op::Seal { token, .. }
-                | Op::Extend { token, .. }
-                | Op::Release { token, .. },
-            ) => {
+            (LockBug::SameToken, op) => {
+                let token = op.token_mut();
                 let first_token = *self.first_token.get_or_insert(*token);
                 *token = first_token;
             }

@@ -93,7 +93,7 @@ impl Request for Command {
     }
 
     fn is_repair(&self) -> bool {
-        matches!(&self.kind, Kind::Lock(op) if op.is_repair())
+        matches!(self.kind, Kind::Lock(Op::Repair { .. }))
     }
 }
 
@@ -177,7 +177,7 @@ pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value>
     let Kind::Lock(op) = command.kind else { return Some(Value::Int(ACCEPTED)) };
 
     // Only a rejected acquire is encoded in full, as it would be outside of a batch.
-    if let (Op::Acquire { .. }, Reply::Rejected { .. }) = (op, reply) {
+    if op.takes_key() && matches!(reply, Reply::Rejected { .. }) {
         return Some(encode(&op, reply, command.time));
     }
 

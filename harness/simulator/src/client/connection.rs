@@ -316,7 +316,7 @@ impl ReplyBugs {
 
     /// Returns the RESP bytes that the client gets for `op`. `answer` holds the correct bytes.
     fn distort_answer(&mut self, op: &Op, answer: Vec<u8>) -> Vec<u8> {
-        if self.bug == Some(Bug::SwappedReplies) && matches!(op, Op::Acquire { .. }) {
+        if self.bug == Some(Bug::SwappedReplies) && op.takes_key() {
             let previous = self.latest_acquire_answer.replace(answer.clone());
             return previous.unwrap_or(answer);
         }

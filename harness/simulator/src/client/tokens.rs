@@ -64,11 +64,7 @@ impl Tokens {
 
     /// Replaces the client's token in `op`, and remembers its nonce.
     pub(super) fn translate_op(&mut self, mut op: Op) -> Op {
-        let (Op::Acquire { token, .. }
-        | Op::Seal { token, .. }
-        | Op::Extend { token, .. }
-        | Op::Release { token, .. }) = &mut op;
-
+        let token = op.token_mut();
         if let Some(nonces) = self.acquires.get_mut(acquire_index(&token.nonce())) {
             nonces.client = Some(token.nonce());
             *token = Token::new(nonces.harness, token.attempt());

@@ -286,7 +286,13 @@ impl<Client: ModelClient> ClientState<Client> {
                 }
                 // A *seal* raises a node's fence number before a grant.
                 Op::Seal { .. } => effects.coverage.insert(Situation::Sealed),
-                Op::Acquire { .. } | Op::Extend { .. } | Op::Release { .. } => {}
+                Op::Acquire { .. }
+                | Op::Extend { .. }
+                | Op::Repair { .. }
+                | Op::Release { .. }
+                | Op::Peek { .. }
+                | Op::Mark { .. }
+                | Op::Replace { .. } => {}
             }
             self.messages.push(Message { node, op, id, reply: None });
         }

@@ -117,7 +117,7 @@ impl<Node: ModelNode> NodeState<Node> {
     /// than n waiters.
     pub(crate) fn apply(&self, op: &Op, subscriber: Subscriber) -> Option<(Self, Reply)> {
         let mut next = *self;
-        if self.is_quarantined() && matches!(op, Op::Acquire { .. }) {
+        if self.is_quarantined() && op.takes_key() {
             // A quarantined node notifies no waiter. The value of `remaining` is arbitrary: a lock
             // uses it to time its retry, but the model lets a retry begin at any time.
             let reply = Reply::Quarantined { remaining: Duration::from_millis(TICK_MS) };

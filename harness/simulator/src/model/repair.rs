@@ -465,7 +465,9 @@ impl Search<'_> {
         };
         state.lock = Lock::adopt_on(self.config, state.now(), &list, &lease, probation);
 
-        state.messages.retain(|message| message.op.is_repair() && message.reply.is_none());
+        state
+            .messages
+            .retain(|message| matches!(message.op, Op::Repair { .. }) && message.reply.is_none());
         for message in &mut state.messages {
             message.is_orphan = true;
         }
@@ -481,7 +483,7 @@ impl Search<'_> {
 
     fn execute(&self, state: &mut State, node: NodeId, op: &Op) -> Reply {
         let node = &mut state.nodes[node.index()];
-        if self.bug == Some(RepairBug::TakesAnyKey) && op.is_repair() {
+        if self.bug == Some(RepairBug::TakesAnyKey) && matches!(op, Op::Repair { .. }) {
             node.replace_token(op.token());
         }
 
@@ -493,7 +495,8 @@ impl Search<'_> {
     fn deliver(&mut self, state: &mut State, index: usize) -> Result<(), Invariant> {
         let Message { id, op, reply, is_orphan, .. } = state.messages.remove(index);
         let reply = reply.unwrap_or_else(|| self.execute(state, id.node(), &op));
-        self.reached.has_repaired |= op.is_repair() && matches!(reply, Reply::Accepted { .. });
+        self.reached.has_repaired |=
+            matches!(op, Op::Repair { .. }) && matches!(reply, Reply::Accepted { .. });
         if is_orphan {
             return Ok(());
         }
@@ -511,7 +514,9 @@ impl Search<'_> {
             // The lease is over. Reset the lock without sending releases, and keep only the repairs
             // in flight, which can still change a node.
             state.lock = Lock::new(self.config);
-            state.messages.retain(|message| message.op.is_repair() && message.reply.is_none());
+            state.messages.retain(|message| {
+                matches!(message.op, Op::Repair { .. }) && message.reply.is_none()
+            });
             return Ok(false);
         }
 
@@ -532,7 +537,7 @@ impl Search<'_> {
         while let Some(command) = fork.poll_command() {
             let (mut id, op) = (command.id, command.op);
 
-            if !op.is_repair() {
+            if !matches!(op, Op::Repair { .. }) {
                 state.repaired_secretly = NodeSet::EMPTY;
                 if state.tenure == Tenure::Broken {
                     state.tenure = Tenure::RenewingInVain;
@@ -544,7 +549,7 @@ impl Search<'_> {
             // begins the probation when it emits the repair. To plant a bug that skips the
             // probation, poll the repair only from `fork`, a copy of the lock. The real lock then
             // offers the same repair again after each input, so ignore the repeats.
-            if op.is_repair() && skips_probation {
+            if matches!(op, Op::Repair { .. }) && skips_probation {
                 if state.repaired_secretly.contains(id.node()) {
                     continue;
                 }
@@ -559,7 +564,7 @@ impl Search<'_> {
                 id,
                 op,
                 reply: None,
-                is_late: op.is_repair(),
+                is_late: matches!(op, Op::Repair { .. }),
                 is_orphan: false,
             });
         }
@@ -762,7 +767,7 @@ impl State {
 
 impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = if self.op.is_repair() { "repair" } else { "extension" };
+        let kind = if matches!(self.op, Op::Repair { .. }) { "repair" } else { "extension" };
         let sent_ms = (self.id.sent().as_nanos() - CLIENT_EPOCH) / TICK_NANOS * TICK_MS;
         write!(f, "the {kind} sent at {sent_ms} ms")
     }

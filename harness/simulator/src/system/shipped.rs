@@ -56,7 +56,7 @@ impl CoreRequest {
         readers: &Readers<READERS>,
     ) {
         let mut hints = Hints::default();
-        if matches!(self.op, Op::Acquire { .. }) {
+        if self.op.takes_key() {
             hints.node_millis = Some(now);
         }
         hints.standing = readers.standing(cell, now, &self.op);
@@ -82,34 +82,28 @@ impl Request for CoreRequest {
     }
 
     fn is_repair(&self) -> bool {
-        self.op.is_repair()
+        matches!(self.op, Op::Repair { .. })
     }
 }
 
 /// Classifies `op` for the checker and the history.
 pub(crate) fn asked(op: &Op) -> RequestKind {
     match op {
-        Op::Acquire { .. } => RequestKind::Acquire,
+        Op::Acquire { .. } | Op::Repair { .. } => RequestKind::Acquire,
         Op::Seal { .. } => RequestKind::Seal,
         Op::Extend { .. } => RequestKind::Extend,
-        // A peek only queries whether it is a waiter's turn. `Connect` stands for every request
-        // that changes no lock.
-        Op::Release { .. } if waiting(op) == Some(Waiting::Peeks) => RequestKind::Connect,
-        Op::Release { .. } => RequestKind::Release,
+        Op::Release { .. } | Op::Mark { .. } | Op::Replace { .. } => RequestKind::Release,
+        // `Connect` stands for every request that changes no lock.
+        Op::Peek { .. } => RequestKind::Connect,
     }
 }
 
 /// Returns `true` if `op` is a poll: a waiter that gets no notifications joins the queue, or
 /// queries whether it is its turn.
 pub(crate) fn is_poll(op: &Op) -> bool {
-    matches!(waiting(op), Some(Waiting::Polls(_) | Waiting::Peeks))
-}
-
-/// Returns how the sender of `op` waits, if `op` is a queue command. Such a command is encoded as a
-/// release with a queue position.
-fn waiting(op: &Op) -> Option<Waiting> {
-    let Op::Release { position, .. } = op else { return None };
-    position.and_then(QueuePosition::waiting)
+    let polls = |position: &QueuePosition| matches!(position.waiting(), Some(Waiting::Polls(_)));
+    matches!(op, Op::Peek { .. })
+        || matches!(op, Op::Release { position: Some(position), .. } if polls(position))
 }
 
 /// A [`Lock`] whose commands and events are drained after each input, as its contract requires.

@@ -115,11 +115,11 @@ impl Sent {
 impl Request for Sent {
     fn asked(&self) -> RequestKind {
         match self.op {
-            Op::Acquire { .. } => RequestKind::Acquire,
+            Op::Acquire { .. } | Op::Repair { .. } => RequestKind::Acquire,
             Op::Seal { .. } => RequestKind::Seal,
             Op::Extend { .. } => RequestKind::Extend,
-            Op::Release { .. } if self.waiting() == Some(Waiting::Peeks) => RequestKind::Connect,
-            Op::Release { .. } => RequestKind::Release,
+            Op::Peek { .. } => RequestKind::Connect,
+            Op::Release { .. } | Op::Mark { .. } | Op::Replace { .. } => RequestKind::Release,
         }
     }
 
@@ -136,11 +136,11 @@ impl Request for Sent {
     }
 
     fn is_poll(&self) -> bool {
-        matches!(self.waiting(), Some(Waiting::Polls(_) | Waiting::Peeks))
+        matches!(self.op, Op::Peek { .. }) || matches!(self.waiting(), Some(Waiting::Polls(_)))
     }
 
     fn is_repair(&self) -> bool {
-        self.op.is_repair()
+        matches!(self.op, Op::Repair { .. })
     }
 }
 
@@ -248,11 +248,7 @@ impl Driver {
             Action::Send(id, bytes) => {
                 let args = resp::arguments(&bytes).expect("a command");
                 let Ok(Command::Op { mut op, .. }) = Command::parse(&args) else { panic!("no op") };
-                let (Op::Acquire { token, .. }
-                | Op::Seal { token, .. }
-                | Op::Extend { token, .. }
-                | Op::Release { token, .. }) = &mut op;
-                self.restore(token);
+                self.restore(op.token_mut());
                 let stream = self.streams.iter_mut().find(|it| it.id == id).expect("it is open");
                 let (connection, number) = (stream.number, stream.sent);
                 out.send(id.node(), Sent { connection, number, op, time: None, standing: None });

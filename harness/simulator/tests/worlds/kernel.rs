@@ -173,7 +173,7 @@ impl<E> Kernel<E> {
         });
         let mut hints = Hints::default();
         hints.standing = readers.standing(cell, wall, op);
-        if let Op::Acquire { token, .. } = *op {
+        if let Op::Acquire { token, .. } | Op::Repair { token, .. } = *op {
             let is_rejected = matches!(reply, Reply::Rejected { .. });
             let owner = owner.filter(|owner| *owner != Token::READERS);
             let head = owner.and_then(|owner| owner.nonce().first_chunk().copied());

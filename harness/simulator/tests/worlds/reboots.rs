@@ -218,7 +218,7 @@ impl World {
     fn execute(&mut self, number: usize, Command { id, op, .. }: Command) {
         let (now, wall, node) = (self.kernel.now(), self.kernel.wall(), id.node());
         let server = &mut self.servers[node.index()];
-        let is_guarded = self.scenario.has_guard && matches!(op, Op::Acquire { .. });
+        let is_guarded = self.scenario.has_guard && op.takes_key();
 
         // A node removes the reservations only if one command both releases and joins the queue.
         if self.scenario.bug == Some(Bug::KeepsReservations)
@@ -228,7 +228,7 @@ impl World {
         }
 
         let (reply, notified) = if now < server.down_until
-            || (op.is_repair() && self.scenario.bug == Some(Bug::DropsRepairs))
+            || (matches!(op, Op::Repair { .. }) && self.scenario.bug == Some(Bug::DropsRepairs))
         {
             (no_reply(id), Vec::new())
         } else if is_guarded && let Err(reply) = server.guard.check(wall, server.run_id, TTL_MS) {
@@ -246,7 +246,7 @@ impl World {
             }
             owner => owner.is_some_and(|owner| !is_reservation(&owner)),
         };
-        if op.is_repair() && is_rejected && is_taken {
+        if matches!(op, Op::Repair { .. }) && is_rejected && is_taken {
             self.next_reboot_at = self.next_reboot_at.max(now + TWO_RENEWALS);
             self.postponed += 1;
         }

@@ -6,20 +6,14 @@
 // the mark by `SET NX`. The winner often has its token on only a bare majority, and without the
 // fills, the failure of one of those nodes would leave the mark on a minority.
 import { ignore } from "../base/abort.js";
-import {
-    ASK_TIMEOUT,
-    DONE_MARK,
-    LATE_TIMER,
-    MARK,
-    MarkEnd,
-    NOT_MARKED,
-    PAUSE,
-} from "../base/constants.js";
+import { ASK_TIMEOUT, LATE_TIMER, MarkEnd, NOT_MARKED, PAUSE } from "../base/constants.js";
 import { LostError, quoted } from "../base/error.js";
 import { warn } from "../base/events.js";
 import { nodeError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import type { LockOptions } from "../base/options.js";
+import { encode } from "../base/text.js";
+import { withOutput } from "../base/wasm.js";
 import { keepAlive } from "../lock/lifetime.js";
 import type { Lock } from "../lock/lock.js";
 import { query } from "../peers/query.js";
@@ -204,14 +198,10 @@ class Mark {
     }
 
     async #fill(node: number): Promise<void> {
-        const { clock, keyPrefix, nodes } = this.#context;
-        const { hold, resources } = this.#lock;
-        const mark = hold.token.slice(0, -DONE_MARK.length) + DONE_MARK;
+        const { clock, nodes } = this.#context;
         const ttl = Math.max(Math.floor(this.#keep - clock.performance() + this.#begunAt), 1);
 
-        // `NX`, because another client may have locked this node meanwhile.
-        const command = ["SET", keyPrefix + resources[0], mark, "NX", "PX", `${ttl}`];
-        const reply = await this.#query(nodes[node] as Peer, command).catch(ignore);
+        const reply = await this.#send(nodes[node] as Peer, ttl, true).catch(ignore);
         if (reply) this.#stored |= 1 << node;
     }
 
@@ -251,7 +241,7 @@ class Mark {
                 const hasReplied = (this.#stored | this.#rejected) & bit;
                 if (hasReplied) return;
 
-                const isStored = await this.#store(node, `${ttl}`);
+                const isStored = `${await this.#send(node, ttl, false)}` === "1";
                 if (isStored) this.#stored |= bit;
                 else this.#rejected |= bit;
 
@@ -263,14 +253,14 @@ class Mark {
         });
     }
 
-    /** Resolves to `false` if the node has neither the token nor its mark. */
-    async #store(node: Peer, ttl: string): Promise<boolean> {
+    #send(node: Peer, ttl: number, isFill: boolean): Promise<Reply> {
+        const { core, keyPrefix } = this.#context;
         const { hold, resources } = this.#lock;
-        const key = this.#context.keyPrefix + resources[0];
-        return `${await this.#query(node, ["EVALSHA", MARK, "1", key, hold.token, ttl])}` === "1";
-    }
+        const key = encode(keyPrefix + resources[0]);
+        const [, command = []] = withOutput((output) =>
+            core.mark_command(output, key, encode(hold.token), ttl, isFill),
+        );
 
-    #query(node: Peer, command: string[]): Promise<Reply> {
         const reply = query(node, command, this.#timeout, { endsLock: true });
         reply.then(
             () => this.errors.delete(node),

@@ -2,32 +2,24 @@
 // so the holder cannot extend it. Without `now`, no client gets the lock before the lease ends.
 import { namesOf } from "../base/arguments.js";
 import {
-    ANY_TEXT,
-    ANY_TOKEN,
     ASK_TIMEOUT,
     Content,
     FOREIGN_TEXT,
     RECORD_TEXT,
-    REPLACE,
     REVOKED_MARK,
     RevocationEnd,
 } from "../base/constants.js";
 import { NoQuorumError, RedlatchError, quoted } from "../base/error.js";
 import { nodeError, timeoutError } from "../base/node-error.js";
-import { hex } from "../base/text.js";
+import { encode, encodeAll, hex } from "../base/text.js";
+import { type Core, withOutput } from "../base/wasm.js";
 import type { Client } from "../client/client.js";
 import type { Adopted } from "../lock/hold.js";
 import { query } from "../peers/query.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
-import {
-    type Sighting,
-    contentOf,
-    inspectCommand,
-    inspectNodes,
-    keyOf,
-} from "../quorum/inspect.js";
-import { keyIn, nextStep } from "./shared.js";
+import { type Sighting, inspectCommand, inspectNodes, keyOf } from "../quorum/inspect.js";
+import { keyIn, withCore } from "./shared.js";
 
 /**
  * With `now`, `revoke` adopts the revoked lock in order to release it. This is the lease time for
@@ -36,9 +28,6 @@ import { keyIn, nextStep } from "./shared.js";
 const RELEASE_MS = 10_000;
 
 const NONCE_BYTES = 16;
-
-/** For each name, each node's reply to a read of its key. */
-type Reads = readonly (readonly (Sighting | undefined)[])[];
 
 /**
  * Takes a lock away from its holder. Resolves to `false` if the lock is free. The holder can no
@@ -61,14 +50,24 @@ export async function revoke(
     inspectCommand(context, names);
 
     const reads = await Promise.all(names.map((it) => inspectNodes(context, [it], ASK_TIMEOUT)));
-    refuseOtherContent(context, label, reads.flat().map(keyIn), foreign);
-
     const token = hex(crypto.getRandomValues(new Uint8Array(NONCE_BYTES))) + REVOKED_MARK;
-    const anyValue = foreign ? ANY_TEXT : ANY_TOKEN;
-    const [end, failures] = await makePasses(context, names, reads, token, anyValue);
+    const failures = new Map<Peer, string>();
+    const fail = (node: Peer, error: unknown): void => {
+        failures.set(node, `${node.name}: ${nodeError(error).message}`);
+    };
+    for (const replies of reads) {
+        for (const [index, node] of context.nodes.entries()) {
+            if (!keyIn(replies[index])) fail(node, replies[index]?.error ?? timeoutError());
+        }
+    }
+
+    const end = await withCore(context, (core) => {
+        begin(core, label, token, foreign, reads.flat().map(keyIn));
+        return makePasses(context, core, names, fail);
+    });
     if (end === RevocationEnd.NoQuorum) {
         const reason = `${label} may still be held: too few nodes answered`;
-        throw new NoQuorumError([reason, ...failures].join("; "));
+        throw new NoQuorumError([reason, ...failures.values()].join("; "));
     }
     if (end === RevocationEnd.Free) return false;
 
@@ -86,100 +85,48 @@ export async function revoke(
     return true;
 }
 
-/**
- * Replaces keys with `token`, in the passes that the core's `Revocation` decides. Resolves to its
- * result, and to the errors of the nodes that have failed.
- */
-async function makePasses(
-    context: Context,
-    names: readonly string[],
-    reads: Reads,
-    token: string,
-    anyValue: string,
-): Promise<[RevocationEnd, string[]]> {
-    const { core, nodes } = context;
-    const writers = writersIn(context, reads);
-
-    // The fields of a `Revocation`. Sets of nodes are bit masks.
-    const state = { occupied: 0, failed: 0, replaced: 0, stage: 0, hasReplaced: false };
-    const failures: string[] = [];
-    const fail = (index: number, error: unknown): void => {
-        state.failed |= 1 << index;
-        failures[index] = `${nodes[index]?.name}: ${nodeError(error).message}`;
-    };
-
-    for (const ofName of reads) {
-        for (const index of nodes.keys()) {
-            const key = keyIn(ofName[index]);
-            if (!key) fail(index, ofName[index]?.error ?? timeoutError());
-            else if (key.holder !== null) state.occupied |= 1 << index;
-        }
-    }
-
-    for (;;) {
-        const { occupied, failed, replaced, stage, hasReplaced } = state;
-        const [end, nextStage, visited, writer] = nextStep((steps) =>
-            core.revocation_step(
-                steps,
-                occupied,
-                writers.length,
-                failed,
-                replaced,
-                stage,
-                hasReplaced,
-            ),
-        );
-        if (end >= 0) return [end, failures.filter(Boolean)];
-
-        state.stage = nextStage;
-        state.hasReplaced = false;
-        const pattern = writers[writer] ?? anyValue;
-        const visit = async (node: Peer, index: number): Promise<void> => {
-            if (!(visited & (1 << index))) return;
-
-            const replies = names.map((name) => replace(context, node, name, token, pattern));
-            if (!(await Promise.all(replies)).includes(true)) return;
-            state.replaced |= 1 << index;
-            state.hasReplaced = true;
-        };
-        await Promise.all(nodes.map((it, at) => visit(it, at).catch((error) => fail(at, error))));
-    }
-}
-
-/** Returns the nonces of the writers whose tokens were read. */
-function writersIn(context: Context, reads: Reads): (string | undefined)[] {
-    const keys = reads.flat().map(keyIn);
-    const writers = keys.filter((key) => key && contentOf(context, key) === Content.Lock);
-    return [...new Set(writers.map((key) => key?.holder?.slice(0, 2 * NONCE_BYTES)))];
-}
-
-/** Replaces the value of a lock on one node if it matches `pattern`; see `replace.lua`. */
-async function replace(
-    context: Context,
-    node: Peer,
-    name: string,
-    token: string,
-    pattern: string,
-): Promise<boolean> {
-    const key = context.keyPrefix + name;
-    return `${await query(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
-}
-
-/** Throws if a key holds something that must not be revoked. */
-function refuseOtherContent(
-    context: Context,
+/** Starts the core's `Revocation`. Throws if a key holds something that must not be revoked. */
+function begin(
+    core: Core,
     label: string,
-    keys: readonly (Sighting | undefined)[],
+    token: string,
     foreign: boolean,
+    keys: readonly (Sighting | undefined)[],
 ): void {
-    const others = keys.filter(
-        (key): key is Sighting => !!key && !context.core.may_revoke(...keyOf(key), foreign),
-    );
-    if (others.length === 0) return;
+    const values = encodeAll(keys.map((key) => key?.holder ?? ""));
+    const left = keys.map((key) => (key ? keyOf(key)[1] : NaN));
+    const refused = core.revocation(encode(token), foreign, values, left);
+    if (refused < 0) return;
 
-    const isRecord = others.some((key) => contentOf(context, key) === Content.Record);
-    const found = isRecord ? RECORD_TEXT : `${FOREIGN_TEXT} (see \`foreign\`)`;
+    const found = refused === Content.Record ? RECORD_TEXT : `${FOREIGN_TEXT} (see \`foreign\`)`;
     throw new RedlatchError(
         `${label} is no lock of Redlatch, and was not revoked: it has ${found}`,
     );
+}
+
+/** Sends the commands of each pass of the revocation, and resolves to its result. */
+async function makePasses(
+    { keyPrefix, nodes }: Context,
+    core: Core,
+    names: readonly string[],
+    fail: (node: Peer, error: unknown) => void,
+): Promise<RevocationEnd> {
+    const keys = encodeAll(names, keyPrefix);
+    for (;;) {
+        const [visited, ...commands] = withOutput((output) => core.revocation_pass(output, keys));
+        if (visited < 0) return ~visited;
+
+        const visit = async (node: Peer, index: number): Promise<void> => {
+            if (!(visited & (1 << index))) return;
+            try {
+                const replies = await Promise.all(commands.map((command) => query(node, command)));
+                const isReplaced = replies.some((reply) => `${reply}` === "1");
+                core.revocation_reply(index, isReplaced, false);
+            } catch (error) {
+                fail(node, error);
+                core.revocation_reply(index, false, true);
+            }
+        };
+        await Promise.all(nodes.map(visit));
+    }
 }

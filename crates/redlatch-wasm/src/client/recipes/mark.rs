@@ -9,17 +9,13 @@ use futures_channel::oneshot;
 use futures_util::StreamExt as _;
 use futures_util::future::{LocalBoxFuture, select};
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::inspection::Replacement;
 use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking, NOT_MARKED};
 use redlatch_core::recipes::once;
 use redlatch_core::settings::{ASK_TIMEOUT, LATE_TIMER};
-use redlatch_core::wire::MARK;
 use redlatch_core::{Instant, Loss, NodeId, Token};
 use redlatch_types::{Error, Resources, redact};
 
-use crate::client::peer::owned;
 use crate::client::{Guard, Inner};
-use crate::nodes::{NodeError, Value};
 
 /// Replaces the lock with a done mark that lives for `keep`. Fails if the lock turns out to be
 /// lost.
@@ -96,7 +92,7 @@ impl Mark {
     /// reset, marking would end before any node could reply, and the job would stay unmarked.
     async fn begin(self: &Rc<Self>, marking: &mut Marking, pending: &mut Pending) {
         let Ok(round) = marking.next(Duration::ZERO, true) else { return };
-        self.send(pending, round, false);
+        self.send(pending, round);
         self.collect(marking, pending, false).await;
 
         let elapsed = self.elapsed();
@@ -120,14 +116,13 @@ impl Mark {
                 Err(end) => return end,
             };
             self.client.sleep(round.after).await;
-            self.send(pending, round, false);
+            self.send(pending, round);
             self.collect(marking, pending, false).await;
         }
     }
 
-    /// Collects replies until no command is in flight. Meanwhile, sends the mark to nodes that lack
-    /// the key (*fills*: see [`Self::store`]). Unless `wants_all` is set, returns as soon as the
-    /// outcome is decided.
+    /// Collects replies until no command is in flight. Meanwhile, fills the nodes that lack the key.
+    /// Unless `wants_all` is set, returns as soon as the outcome is decided.
     async fn collect(
         self: &Rc<Self>,
         marking: &mut Marking,
@@ -136,7 +131,7 @@ impl Mark {
     ) {
         loop {
             let fills = marking.take_fills(self.elapsed(), pending.is_empty());
-            self.send(pending, fills, true);
+            self.send(pending, fills);
 
             if !wants_all && marking.end().is_some() {
                 return;
@@ -149,11 +144,13 @@ impl Mark {
         }
     }
 
-    fn send(self: &Rc<Self>, pending: &Pending, round: MarkRound, is_fill: bool) {
+    fn send(self: &Rc<Self>, pending: &Pending, round: MarkRound) {
         for node in round.nodes {
             let this = self.clone();
             pending.push(Box::pin(async move {
-                let result = this.store(node.index(), round.ttl_ms, is_fill).await;
+                let name = this.resources.names().next().unwrap_or_default();
+                let op = round.op(this.token);
+                let result = this.client.run(this.timeout, node.index(), name, op).await;
                 let error = result.as_ref().err().map(|error| redact(&error.to_string()));
                 this.errors.borrow_mut()[node.index()] = error;
                 Some((node, result.ok()?))
@@ -173,26 +170,5 @@ impl Mark {
 
     fn elapsed(&self) -> Duration {
         self.client.now().saturating_duration_since(self.since.get())
-    }
-
-    /// Stores the mark on one node. Returns `false` if the node has neither the lock's token nor
-    /// its mark.
-    ///
-    /// A *fill* (`is_fill`) sets the mark on a node that has no key, and returns `false` if the
-    /// node has any key.
-    async fn store(&self, node: usize, ttl_ms: u64, is_fill: bool) -> Result<bool, NodeError> {
-        let Self { client, resources, token, timeout, .. } = self;
-        let key = [&client.key_prefix, resources.names().next().unwrap_or_default()].concat();
-        let ttl = ttl_ms.to_string().into_bytes();
-        let query = |args: &[&[u8]]| client.query_within(*timeout, node, owned(args));
-
-        if is_fill {
-            let reply = query(&[b"SET", &key, &token.done().to_hex(), b"NX", b"PX", &ttl]).await?;
-            return Ok(reply != Value::Nil);
-        }
-
-        let sha1 = MARK.sha1.as_bytes();
-        let reply = query(&[b"EVALSHA", sha1, b"1", &key, &token.to_hex(), &ttl]).await?;
-        Ok(reply.lend(Replacement::is_accepted))
     }
 }

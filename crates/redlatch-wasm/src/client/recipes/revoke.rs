@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch_core::inspection::{Replacement, Sighting};
+use redlatch_core::inspection::Sighting;
 use redlatch_core::settings::ASK_TIMEOUT;
-use redlatch_core::{Lease, Response, Session};
+use redlatch_core::{Lease, Op, Response, Session, Token};
 use redlatch_types::{Error, Options, Resources, Revoker, Vote};
 
-use crate::client::peer::owned;
 use crate::client::{Guard, Inner, Redlatch, host::Host};
-use crate::driver::{Driver, Target};
+use crate::driver::Driver;
 use crate::nodes::NodeError;
 
 /// The ttl of a temporary lease: `revoke_now` deletes a revoked lock by adopting it as a lease and
@@ -92,21 +91,21 @@ impl Redlatch {
         let inner = &self.inner;
         let target = inner.target(&resources)?;
 
-        let revocation = Replacement::revoke(inner.nonce()?, is_foreign);
+        let token = Token::revoking(inner.nonce()?);
         let read = async |node| inner.read_keys(node, &resources).await.map_err(failure);
         let reads = join_all((0..inner.nodes.len()).map(read)).await;
-        let mut revoker = match Revoker::new(inner.quorum, revocation, is_foreign, reads) {
+        let mut revoker = match Revoker::new(inner.quorum, token, is_foreign, reads) {
             Ok(revoker) => revoker,
             Err(found) => return Err(Error::NotALock { resources, found }),
         };
 
         let end = loop {
-            let (nodes, replacement) = match revoker.next_pass() {
+            let (nodes, op) = match revoker.next_pass() {
                 Ok(pass) => pass,
                 Err(end) => break end,
             };
 
-            let replies = nodes.iter().map(|it| inner.replace(it.index(), &resources, replacement));
+            let replies = nodes.iter().map(|it| inner.replace(it.index(), &resources, op));
             for (node, reply) in nodes.iter().zip(join_all(replies).await) {
                 revoker.handle_reply(node, reply.map_err(failure));
             }
@@ -119,7 +118,6 @@ impl Redlatch {
             // The keys have our token now, so a normal release frees them and notifies waiters.
             let config = Options::new(RELEASE_TTL).config(inner.quorum)?;
             let now = inner.now();
-            let token = revocation.token;
             let lease = Lease { token, fence: None, valid_until: now.saturating_add(RELEASE_TTL) };
 
             let host = Host::adopting(inner.clone(), resources, &lease);
@@ -151,25 +149,14 @@ impl Inner {
         Ok(sightings)
     }
 
-    /// On one node, applies the `replacement` to each key of `resources` that it matches. Returns
+    /// On one node, applies `op` to each key of `resources` that it matches. Returns
     /// `false` if it matches no key.
-    async fn replace(
-        &self,
-        node: usize,
-        resources: &Resources,
-        replacement: Replacement,
-    ) -> Result<bool, NodeError> {
+    async fn replace(&self, node: usize, resources: &Resources, op: Op) -> Result<bool, NodeError> {
         let mut is_replaced = false;
         for name in resources.names() {
-            let key = [&self.key_prefix, name].concat();
-            let reply = self.query(node, replacement.encode(&key, owned)).await?;
-            is_replaced |= reply.lend(Replacement::is_accepted);
+            is_replaced |= self.run(ASK_TIMEOUT, node, name, op).await?;
         }
         Ok(is_replaced)
-    }
-
-    fn key(&self, name: &[u8]) -> Result<Target, NodeError> {
-        self.target(&name.into()).map_err(|error| NodeError::new(error.to_string()))
     }
 }
 

@@ -14,7 +14,7 @@ use redlatch_core::settings::MAX_REQUESTS;
 use redlatch_types::{Error, Options, Permits, Resources, find_permit};
 
 use crate::client::{Guard, LeaseView, Redlatch};
-use crate::nodes::Value;
+use crate::nodes::{Purpose, Value};
 
 /// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
 /// clone.
@@ -198,7 +198,7 @@ impl Semaphore {
         let inner = &self.redlatch.inner;
         inner.sleep(after).await;
         let command = self.permits.read_command(&inner.key_prefix);
-        let reply = inner.query_within(timeout, node.index(), command).await;
+        let reply = inner.query_within(timeout, node.index(), Purpose::Other, command).await;
         let Ok(Value::Array(values)) = reply else { return None };
         let text = |value| if let Value::Text(text) = value { text } else { Vec::new() };
         Some(values.into_iter().map(text).collect())

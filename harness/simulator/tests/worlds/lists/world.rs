@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use redlatch_core::{
-    Cause, Command, CommandId, Config, Event, Hints, Instant, Loss, NodeId, NodeList, NodeSet, Op,
+    Cause, Command, CommandId, Config, Event, Hints, Instant, Loss, NodeId, NodeList, NodeSet,
     QueuePosition, Quorum, Reply, Retry, Session, Ttl, lists::same_server,
 };
 use redlatch_node::no_listener;
@@ -439,7 +439,7 @@ impl World<'_> {
             return self.send(number, id.node(), no_reply(id));
         }
         let wall = now / MS + 1;
-        if matches!(op, Op::Acquire { .. }) && std::mem::take(&mut node.repeats) {
+        if op.takes_key() && std::mem::take(&mut node.repeats) {
             node.data.cell.apply(wall, &op, &mut no_listener);
         }
         let (answer, notified) = self.kernel.execute(&mut node.data, wall, id, &op);

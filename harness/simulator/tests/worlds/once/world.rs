@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use redlatch_core::inspection::{Replacement, Sighting};
+use redlatch_core::inspection::Sighting;
 use redlatch_core::recipes::Failure;
 use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking};
 use redlatch_core::recipes::once::{self, Contest, Step};
 use redlatch_core::settings::MAX_REQUESTS;
-use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, MARK, Wire};
+use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, Wire};
 use redlatch_core::{
-    Cause, Command, CommandId, Config, Event, Instant, Lease, NodeId, Quorum, Renewal, Reply,
+    Cause, Command, CommandId, Config, Event, Instant, Lease, NodeId, Op, Quorum, Renewal, Reply,
     Session, Token, Ttl,
 };
 use redlatch_node::{Key, Node, Value, no_listener};
@@ -268,9 +268,9 @@ enum Own {
     MarkRound,
     /// The fills that were sent after a `MarkRound` have timed out, so the next round may begin.
     NextMark,
-    SendMark(NodeId, u64),
-    Mark(NodeId, u64),
-    Fill(NodeId, u64),
+    SendMark(NodeId, Ttl),
+    Mark(NodeId, Ttl),
+    Fill(NodeId, Ttl),
     Marked(NodeId, bool),
 }
 
@@ -323,23 +323,18 @@ impl World {
                 self.kernel.after(200 * MS, replica, Own::NextMark);
             }
             Own::NextMark => self.mark(replica),
-            Own::Fill(node, ttl_ms) => {
-                let (mark, ttl) = (self.replicas[replica].mark().1.done(), ttl_ms.to_string());
-                let args = [b"SET", NAME, &mark.to_hex(), b"NX", b"PX", ttl.as_bytes()];
-                if self.execute(replica, node, &args) == Some(Value::Status("OK")) {
+            Own::Fill(node, ttl) => {
+                if self.store_mark(replica, node, ttl, true) == Some(Value::Status("OK")) {
                     self.send(replica, node, Own::Marked(node, true));
                 }
             }
-            Own::SendMark(node, ttl_ms) => self.send(replica, node, Own::Mark(node, ttl_ms)),
-            Own::Mark(node, ttl_ms) => {
-                let (token, ttl) = (self.replicas[replica].mark().1.to_hex(), ttl_ms.to_string());
-                let args = [b"EVALSHA", MARK.sha1.as_bytes(), b"1", NAME, &token, ttl.as_bytes()];
+            Own::SendMark(node, ttl) => self.send(replica, node, Own::Mark(node, ttl)),
+            Own::Mark(node, ttl) => {
                 if self.scenario.bug == Some(Bug::FillsInScript) {
-                    self.handle(replica, Own::Fill(node, ttl_ms));
+                    self.handle(replica, Own::Fill(node, ttl));
                 }
-                if let Some(value) = self.execute(replica, node, &args) {
-                    let is_stored = lend(&value, Replacement::is_accepted);
-                    self.send(replica, node, Own::Marked(node, is_stored));
+                if let Some(value) = self.store_mark(replica, node, ttl, false) {
+                    self.send(replica, node, Own::Marked(node, value == Value::ints([1])));
                 }
             }
             Own::Marked(node, is_stored) => {
@@ -533,23 +528,36 @@ impl World {
         let at = now + nanos(round.after);
         for node in round.nodes {
             self.count(replica);
-            self.kernel.at(at, replica, Own::SendMark(node, round.ttl_ms));
+            self.kernel.at(at, replica, Own::SendMark(node, round.ttl));
         }
         if self.scenario.bug != Some(Bug::MarksOnce) {
             self.kernel.at(at + 1_000 * MS, replica, Own::MarkRound);
         }
     }
 
+    fn store_mark(
+        &mut self,
+        replica: usize,
+        node: NodeId,
+        ttl: Ttl,
+        is_fill: bool,
+    ) -> Option<Value> {
+        let op = Op::Mark { token: self.replicas[replica].mark().1, ttl, is_fill };
+        let mut buffer = [0; 256];
+        let args = wire().encode(&op, Form::Sha1, &mut buffer).expect("a mark");
+        self.execute(replica, node, args.as_slice())
+    }
+
     fn fill(&mut self, replica: usize, is_round_over: bool) {
         let elapsed = Duration::from_nanos(self.kernel.now() - self.finished_at.unwrap_or(0));
         let (marking, _) = self.replicas[replica].mark();
-        let MarkRound { mut nodes, ttl_ms, .. } = marking.take_fills(elapsed, is_round_over);
+        let MarkRound { mut nodes, ttl, .. } = marking.take_fills(elapsed, is_round_over);
         if self.scenario.bug == Some(Bug::FillsAtOnce) {
             nodes = marking.rejected.minus(marking.stored);
         }
         for node in nodes {
             self.count(replica);
-            self.send(replica, node, Own::Fill(node, ttl_ms));
+            self.send(replica, node, Own::Fill(node, ttl));
         }
     }
 

@@ -320,7 +320,7 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
 
     fn request(&mut self, number: usize, command: Command) {
         let (kind, call) = (self.group(number).kind, &mut self.outcome.calls[number]);
-        let is_peek = waiting(&command.op) == Some(Waiting::Peeks);
+        let is_peek = matches!(command.op, Op::Peek { .. });
         call.requests += 1;
         call.peeks += u64::from(is_peek);
         let listens = kind == Kind::Listener && self.clients[call.client].is_subscribed;
@@ -411,8 +411,22 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
 
     /// Returns the operation as the node interprets it, or `None` if a planted bug drops it.
     fn as_run(&self, number: usize, node: NodeId, wall: u64, op: Op) -> Option<Op> {
-        let Op::Release { token, position } = op else { return Some(correct_proposal(wall, op)) };
         let (Scenario { fault, bug, .. }, call) = (self.scenario, &self.outcome.calls[number]);
+        let at = |position: QueuePosition| {
+            let listens = matches!(position.waiting(), Some(Waiting::Listens(_)));
+            let since = position.as_millis();
+            QueuePosition::since_millis(match bug {
+                Some(Bug::ListenersFirst) if !listens => since + 3_600_000,
+                Some(Bug::OrderByArrival) => wall,
+                Some(Bug::OrderByOwnClock) => since.saturating_sub(self.behind_ms(call.client)),
+                Some(_) | None => since,
+            })
+        };
+        if let Op::Peek { token, position } = op {
+            return Some(Op::Peek { token, position: at(position) });
+        }
+
+        let Op::Release { token, position } = op else { return Some(correct_proposal(wall, op)) };
         let is_renewal = call.joins[node.index()].is_some_and(|join| join.token() == token);
         let is_dropped = if is_join(&op) {
             bug == Some(Bug::NoRenewal) && is_renewal
@@ -420,24 +434,12 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
             bug == Some(Bug::NeverLeaves) && call.ended.is_some() && call.granted.is_none()
         };
         let position = position.and_then(|position| {
-            let at = QueuePosition::since_millis;
-            let (since, Some(waiting)) = (position.as_millis(), position.waiting()) else {
-                return Some(position);
-            };
-            let listens = matches!(waiting, Waiting::Listens(_));
-            if fault == Some(Fault::NoQueues) {
-                return (waiting == Waiting::Peeks).then_some(position);
-            }
-            let since = match bug {
-                Some(Bug::ListenersFirst) if !listens => since + 3_600_000,
-                Some(Bug::OrderByArrival) => wall,
-                Some(Bug::OrderByOwnClock) => since.saturating_sub(self.behind_ms(call.client)),
-                Some(_) | None => since,
-            };
-            Some(at(since).of(match (waiting, self.group(number).kind) {
+            let Some(waiting) = position.waiting() else { return Some(position) };
+            let waiting = match (waiting, self.group(number).kind) {
                 (Waiting::Listens(millis), Kind::Unreachable) => Waiting::Polls(millis),
                 (_, _) => waiting,
-            }))
+            };
+            (fault != Some(Fault::NoQueues)).then(|| at(position).of(waiting))
         });
         (!is_dropped).then_some(Op::Release { token, position })
     }
@@ -506,5 +508,5 @@ fn waiting(op: &Op) -> Option<Waiting> {
 
 fn is_join(op: &Op) -> bool {
     matches!(op, Op::Release { position: Some(_), .. })
-        && !matches!(waiting(op), Some(Waiting::Peeks | Waiting::Leaves))
+        && !matches!(waiting(op), Some(Waiting::Leaves))
 }
