@@ -2,7 +2,7 @@
 
 use std::io;
 
-use redlatch_node::resp;
+use redlatch_node::internal::resp;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The buffer space reserved for each read: enough for about a hundred lock commands.

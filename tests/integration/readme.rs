@@ -128,7 +128,10 @@ fn the_reference_has_the_defaults_of_the_code() {
     for words in [
         format!("| wait | {} s", Options::WAIT.as_secs()),
         format!("| {least} to {most} ms |"),
-        format!("with a warning after {} h;", redlatch_core::settings::LONG_HOLD.as_secs() / 3600),
+        format!(
+            "with a warning after {} h;",
+            redlatch_core::internal::settings::LONG_HOLD.as_secs() / 3600
+        ),
         format!(" to {} ms; over HTTP", config.node_timeout().as_millis()),
         format!("must have left | {} |", config.min_validity().as_millis()),
         format!("| {} % of the ttl plus {} ms |", drift_ms / 1000, drift_ms % 1000),
@@ -140,8 +143,10 @@ fn the_reference_has_the_defaults_of_the_code() {
 
 #[test]
 fn the_limits_that_the_docs_repeat_are_those_of_the_code() {
-    use redlatch_core::wire::{Keys, batch};
-    use redlatch_core::{MAX_NODES, connecting, load, names, recipes, settings};
+    use redlatch_core::MAX_NODES;
+    use redlatch_core::internal::wire::batch;
+    use redlatch_core::internal::{connecting, load, names, recipes, settings};
+    use redlatch_core::wire::Keys;
 
     let grouped = |number: usize| format!("{},{:03}", number / 1_000, number % 1_000);
     let attempts = load::MAX_ATTEMPTS_IN_FLIGHT;

@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime};
 
 use redlatch::{LeaseParts, Resources};
-use redlatch_core::embed::LeaseText;
+use redlatch_core::internal::LeaseText;
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use crate::quorum::{NodeId, Quorum};
-use crate::wire::KeyState;
+use crate::wire::decode::KeyState;
 
 /// The state of a lock on which a majority of the nodes agrees.
 ///

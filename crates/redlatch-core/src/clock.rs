@@ -4,7 +4,7 @@ use crate::lease::sort;
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 
 /// Corrects a client's wall clock for its skew against the nodes, which report their time in some
-/// replies ([`node_time`](crate::wire::node_time)).
+/// replies ([`node_time`](crate::wire::decode::node_time)).
 ///
 /// Skew matters because fences and queue positions are wall clock times:
 ///

@@ -12,7 +12,7 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[must_use = "a command that is not carried out counts as unknown when its deadline passes"]
 pub struct Command {
-    /// Pass it to [`Lock::handle_reply`](crate::Lock::handle_reply) with the reply.
+    /// Pass it to [`Session::handle_reply`](crate::Session::handle_reply) with the reply.
     pub id: CommandId,
     /// The operation.
     pub op: Op,

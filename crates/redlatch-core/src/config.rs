@@ -9,7 +9,7 @@ use crate::renewal::{Heartbeats, Renewal};
 use crate::retry::Retry;
 use crate::time::nanos;
 
-/// The parameters of a [`Lock`](crate::Lock). They are validated, so every `Config` allows a grant.
+/// The parameters of a lock. They are validated, so every `Config` allows a grant.
 ///
 /// ```
 /// use core::time::Duration;

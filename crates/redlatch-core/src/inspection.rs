@@ -2,7 +2,8 @@
 
 use crate::lease::Token;
 use crate::quorum::{NodeSet, Quorum};
-use crate::wire::{self, KeyState, Value};
+use crate::wire::decode::KeyState;
+use crate::wire::{self, Value};
 
 /// The error code for a key that does not hold a string.
 pub const WRONG_TYPE: &str = "WRONGTYPE";
@@ -71,7 +72,7 @@ impl Sighting {
     #[must_use]
     pub fn of_error(error: &[u8]) -> Option<Self> {
         let key = KeyState { holder: Some(0), remaining: None, fence: None };
-        wire::contains(error, WRONG_TYPE.as_bytes()).then_some(Self { key, token: None })
+        wire::call::contains(error, WRONG_TYPE.as_bytes()).then_some(Self { key, token: None })
     }
 
     #[must_use]

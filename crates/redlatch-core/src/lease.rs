@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use crate::names;
 use crate::quorum::{MAX_NODES, Quorum};
+use crate::settings::{DRIFT_PPM, MIN_MARGIN};
 use crate::time::{Instant, nanos};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
@@ -368,10 +369,7 @@ pub struct Drift {
 
 impl Drift {
     /// The usual allowance: 1 % of the ttl.
-    pub const DEFAULT: Self = Self { parts_per_million: 10_000 };
-    /// One tick of a node's clock (Redis expires by whole milliseconds) plus one tick of the
-    /// holder's timer.
-    const GRANULARITY_NANOS: u64 = 2 * NANOS_PER_MILLI;
+    pub const DEFAULT: Self = Self { parts_per_million: DRIFT_PPM };
 
     /// Creates a drift of `parts_per_million` of the ttl, at most 500,000 (half of the ttl).
     #[must_use]
@@ -380,13 +378,6 @@ impl Drift {
             return None;
         }
         Some(Self { parts_per_million })
-    }
-
-    /// Returns the two parts of a margin: the parts per million of the ttl, and the fixed time.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn parts(self) -> (u32, Duration) {
-        (self.parts_per_million, Duration::from_nanos(Self::GRANULARITY_NANOS))
     }
 
     /// Returns the margin for `ttl`.
@@ -398,7 +389,7 @@ impl Drift {
     /// Returns the margin in nanoseconds. Milliseconds times parts per million are nanoseconds, so
     /// nothing is rounded. The largest product, 1.6e18, does not overflow.
     const fn margin_nanos(self, ttl: Ttl) -> u64 {
-        ttl.millis() * self.parts_per_million as u64 + Self::GRANULARITY_NANOS
+        ttl.millis() * self.parts_per_million as u64 + nanos(MIN_MARGIN)
     }
 
     /// Returns how long the holder may rely on a key that a node has set with `ttl`, counted from

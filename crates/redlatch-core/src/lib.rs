@@ -81,48 +81,52 @@
 extern crate alloc;
 
 #[cfg(feature = "alloc")]
-#[doc(hidden)]
-pub mod address;
+#[expect(missing_docs, reason = "internal")]
+mod address;
 mod agreement;
 mod clock;
 mod command;
 mod config;
-#[doc(hidden)]
-pub mod connecting;
+#[expect(missing_docs, reason = "internal")]
+mod connecting;
 #[cfg(feature = "alloc")]
 pub mod embed;
 mod event;
+#[expect(missing_docs, reason = "internal")]
+mod inspection;
 #[doc(hidden)]
-pub mod inspection;
+pub mod internal;
 mod lease;
-pub mod lists;
-#[doc(hidden)]
-pub mod load;
+#[cfg(feature = "alloc")]
+#[expect(missing_docs, reason = "internal")]
+mod lease_text;
+mod lists;
+#[expect(missing_docs, reason = "internal")]
+mod load;
 mod lock;
-#[doc(hidden)]
-pub mod names;
+#[expect(missing_docs, reason = "internal")]
+mod names;
 mod node_list;
 mod queue;
 mod quorum;
-#[doc(hidden)]
-pub mod recipes;
+#[expect(missing_docs, reason = "internal")]
+mod recipes;
 mod renewal;
+#[cfg(feature = "alloc")]
+#[expect(missing_docs, reason = "internal")]
+mod resp;
 mod retry;
 mod session;
-#[doc(hidden)]
-pub mod settings;
+mod settings;
 mod time;
 pub mod wire;
 
-pub use agreement::Agreement;
-pub use clock::NodeClock;
 pub use command::{Command, CommandId, Hints, Op, Pattern, Question, Reply};
 pub use config::{Config, ConfigError};
 pub use event::{Cause, Event, Loss, Released, WrongPhase};
 pub use lease::{Drift, Fence, Lease, Proposal, ProposalError, Token, TokenError, Ttl, TtlError};
-pub use lock::Lock;
 pub use node_list::{NodeList, OtherList};
-pub use queue::{QueuePosition, Standing, Waiting};
+pub use queue::{QueuePosition, Standing};
 pub use quorum::{MAX_NODES, NodeId, NodeSet, Nodes, Quorum, QuorumError, Tally, Verdict};
 pub use recipes::once::Obstacle;
 pub use renewal::Renewal;

@@ -12,7 +12,8 @@ use core::time::Duration;
 
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::time::Instant;
-use crate::wire::{LISTS, fingerprint};
+use crate::wire::fingerprint;
+use crate::wire::script::LISTS;
 
 /// How long a driver waits for a majority to reply.
 pub const TIMEOUT: Duration = Duration::from_secs(2);

@@ -33,7 +33,8 @@ pub use self::order::{FRESH, Overtaken, max_overtaken};
 pub use self::policy::{Lane, Link, MAX_ATTEMPTS_IN_FLIGHT, Next, Policy, Sample};
 #[cfg(feature = "alloc")]
 pub use self::window::{Slot, Ticket, Window};
-use crate::wire::{Diagnosis, fingerprint};
+use crate::wire::diagnosis::Diagnosis;
+use crate::wire::fingerprint;
 use crate::{Response, Session};
 
 /// Whether an attempt still needs its slot.
@@ -111,7 +112,6 @@ pub const OVERLOADED: &str =
 /// How many locks may still be cleaning up after their callers are done with them. During cleanup,
 /// a lock waits for late replies, and retries releases on unresponsive nodes.
 /// `Session::limit_lingering` allows more locks if their keys may block a majority.
-#[doc(hidden)]
 pub const MAX_LINGERING: usize = 4_096;
 
 /// The maximum number of acquires in flight to one node. A node at this limit is sent no more

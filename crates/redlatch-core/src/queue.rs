@@ -21,10 +21,10 @@ pub struct QueuePosition {
 /// [`Session`](crate::Session) sends this mode with its releases. The `u16` in a variant is a
 /// duration: the mode applies for that many milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[doc(hidden)]
 pub enum Waiting {
     /// The client has subscribed. The node treats it as a poller if notifications cannot reach it.
     Listens(u16),
+    /// The client peeks at its position now and then.
     Polls(u16),
     /// The client waits without joining the queue, for example because its lock has several keys. A
     /// writer that waits in this way still keeps new readers out.
@@ -68,9 +68,12 @@ impl QueuePosition {
     pub const fn as_millis(self) -> u64 {
         self.since.get()
     }
+}
 
+/// For Redlatch's own drivers and models.
+#[doc(hidden)]
+impl QueuePosition {
     /// Returns this position with the given waiting mode.
-    #[doc(hidden)]
     #[must_use]
     pub const fn of(self, waiting: Waiting) -> Self {
         Self { waiting: Some(waiting), ..self }
@@ -78,7 +81,6 @@ impl QueuePosition {
 
     /// Returns the waiting mode that was set with `of`. If it is `None`, the client waits as a
     /// listener.
-    #[doc(hidden)]
     #[must_use]
     pub const fn waiting(self) -> Option<Waiting> {
         self.waiting

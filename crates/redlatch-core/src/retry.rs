@@ -121,7 +121,7 @@ impl Retry {
     ///
     /// A failed attempt is free if some nodes accepted it and others rejected it. Several clients
     /// may then have tried concurrently, so the lock may have no owner. An attempt is also free if
-    /// the waiter made it only to [start listening](crate::Lock::handle_listening).
+    /// the waiter made it only to [start listening](crate::internal::Lock::handle_listening).
     #[must_use]
     pub const fn with_free_attempts(self, free_attempts: u8) -> Self {
         Self { free_attempts, ..self }
@@ -139,16 +139,6 @@ impl Retry {
     #[must_use]
     pub const fn exactly(self) -> Self {
         Self { is_exact: true, ..self.with_free_attempts(0) }
-    }
-
-    /// Spreads `attempts` evenly over `wait`. The last one begins shortly before the wait ends,
-    /// however long the earlier ones took.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn spread(wait: Duration, attempts: NonZeroU32) -> Self {
-        let delay = wait / (attempts.get() - 1).max(1);
-        let retry = Self::within(wait).with_max_attempts(attempts).with_delays(delay, delay);
-        Self { covers_wait: true, ..retry }
     }
 
     #[cfg(feature = "alloc")]
@@ -304,4 +294,13 @@ const fn split_mix(seed: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     z ^ (z >> 31)
+}
+
+/// Spreads `attempts` evenly over `wait`. The last one begins shortly before the wait ends, however
+/// long the earlier ones took.
+#[must_use]
+pub fn spread_attempts(wait: Duration, attempts: NonZeroU32) -> Retry {
+    let delay = wait / (attempts.get() - 1).max(1);
+    let retry = Retry::within(wait).with_max_attempts(attempts).with_delays(delay, delay);
+    Retry { covers_wait: true, ..retry }
 }

@@ -4,10 +4,11 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::num::NonZeroU32;
 
+use redlatch_core::internal::Lock;
 use redlatch_core::wire::{Answer, Compare, Dialect, Form, Keys, Value, Wire};
 use redlatch_core::{
-    Command, Config, Event, Fence, Instant, Lock, NodeId, Op, Proposal, QueuePosition, Quorum,
-    Released, Retry, Token, Ttl,
+    Command, Config, Event, Fence, Instant, NodeId, Op, Proposal, QueuePosition, Quorum, Released,
+    Retry, Token, Ttl,
 };
 
 /// Wraps the system allocator and counts this thread's allocations. The default `alloc_zeroed` and

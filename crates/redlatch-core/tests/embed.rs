@@ -6,7 +6,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
-use redlatch_core::wire::ACQUIRE;
+use redlatch_core::internal::wire::ACQUIRE;
 use redlatch_core::{Cause, Config, Event, Instant, Quorum, Released, Renewal, Retry, Ttl};
 
 const NOW: Instant = Instant::from_nanos(1);

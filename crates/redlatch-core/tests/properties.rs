@@ -10,7 +10,8 @@ use core::time::Duration;
 
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
-use redlatch_core::{Command, Event, Fence, Instant, Lease, Lock, Op, Reply, Token};
+use redlatch_core::internal::Lock;
+use redlatch_core::{Command, Event, Fence, Instant, Lease, Op, Reply, Token};
 
 #[path = "properties/oracle.rs"]
 mod oracle;

@@ -42,8 +42,9 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use redlatch_core::internal::Lock;
 use redlatch_core::{
-    Cause, Command, Config, Drift, Event, Fence, Instant, Lease, Lock, Loss, NodeId, Op, Proposal,
+    Cause, Command, Config, Drift, Event, Fence, Instant, Lease, Loss, NodeId, Op, Proposal,
     Quorum, Released, Renewal, Reply, Retry, Tally, Token, Ttl, WrongPhase,
 };
 

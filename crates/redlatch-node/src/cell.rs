@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redlatch_core::names;
+use redlatch_core::internal::names;
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Token};
 
 use crate::queue::{Nonce, Notify, Role, WaitQueue};

@@ -1,11 +1,13 @@
 //! The subset of Redis commands that Redlatch sends, and their replies.
 
-use redlatch_core::names::{ANY_TOKEN, LEAVES, LISTENS, OUTSIDE, POLLS};
-use redlatch_core::wire::{
+use redlatch_core::internal::Waiting;
+use redlatch_core::internal::names::{ANY_TOKEN, LEAVES, LISTENS, OUTSIDE, POLLS};
+use redlatch_core::internal::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, SEAL, SEAL_SEVERAL, SHARED, Script, all_scripts,
+    MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, SEAL, SEAL_SEVERAL, SHARED,
 };
-use redlatch_core::{Fence, Op, Pattern, Proposal, QueuePosition, Token, Ttl, Waiting};
+use redlatch_core::wire::{Script, all_scripts};
+use redlatch_core::{Fence, Op, Pattern, Proposal, QueuePosition, Token, Ttl};
 
 /// A Redis reply. `Debug` shows everything, including tokens, because this type is for tests.
 #[derive(Clone, Debug, PartialEq, Eq)]

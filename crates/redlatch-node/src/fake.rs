@@ -2,17 +2,17 @@
 
 use std::collections::HashSet;
 
-use redlatch_core::names::RUN_SEPARATOR;
+use redlatch_core::internal::names::RUN_SEPARATOR;
 use redlatch_core::{Fence, Op, Reply, Token, Ttl};
 
-use crate::{Command, Key, Node, Notify, Value, WallMillis, encode, no_listener};
+use crate::command::Command;
+use crate::node::encode;
+use crate::{Key, Node, Notify, Value, WallMillis, no_listener};
 
 /// The smallest number of nodes for which a majority is not all nodes.
-#[doc(hidden)]
 pub const NODES: usize = 3;
 
 /// The token of an imaginary other client, which holds the locks that the test assigns to it.
-#[doc(hidden)]
 pub const STRANGER: Token = Token::new([1; 16], 1);
 
 /// How long restarted nodes are quarantined.
@@ -33,7 +33,6 @@ pub enum Cause {
 
 /// Whether the nodes behave like Redis, grant every lock (`Bypass`), or fail every acquire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Mode {
     #[default]
     Redis,
@@ -43,7 +42,6 @@ pub enum Mode {
 
 /// The test's overrides, which make the nodes behave differently from Redis.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Behavior {
     pub mode: Mode,
     /// The keys that another client has locked.
@@ -52,7 +50,6 @@ pub struct Behavior {
 
 /// All nodes of one fake client.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Nodes {
     pub behavior: Behavior,
     nodes: [Node; NODES],

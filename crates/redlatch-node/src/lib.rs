@@ -5,13 +5,7 @@
 //! all run this model. The project's tests send the same random commands to the model and to real
 //! Redis and Valkey servers, and compare every reply.
 //!
-//! - [`Cell`] is a node's data for one resource. It is small and `Copy + Eq + Hash`, so that a
-//!   model checker can store many cells. [`apply`] runs one [`Op`](redlatch_core::Op) on a cell.
-//! - [`Readers`] adds shared locks to a cell (R19).
-//! - [`Guard`] keeps a restarted node from voting too early (R16).
-//! - [`Node`] stores any number of resources and runs commands as they are sent to Redis.
-//!   [`Command`] is a parsed command, for test doubles that override the replies to some commands.
-//!
+//! A [`Node`] stores any number of resources, and runs commands as they are sent to Redis.
 //! Nothing here reads a clock or does I/O: the time on the node's wall clock is an argument.
 //!
 //! ```
@@ -35,18 +29,37 @@
 
 mod cell;
 mod command;
-pub mod fake;
+#[expect(missing_docs, reason = "internal")]
+mod fake;
 mod guard;
 mod node;
 mod queue;
 mod readers;
-pub mod resp;
+mod resp;
 
-pub use cell::{
-    Cell, Key, RESERVATION_MS, WallMillis, apply, correct_proposal, is_reservation, reservation,
-};
-pub use command::{Command, GuardArgs, Value};
-pub use guard::Guard;
-pub use node::{Node, encode};
-pub use queue::{Nonce, Notified, Notify, QUEUE_MS, WaitQueue, no_listener};
-pub use readers::{Readers, WANTED_MS};
+pub use cell::{Key, WallMillis};
+pub use command::Value;
+pub use node::Node;
+pub use queue::{Nonce, Notified, Notify, no_listener};
+
+/// The parts of a node, for Redlatch's simulator, model checker and test doubles. Any release may
+/// change them.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::cell::{
+        Cell, RESERVATION_MS, apply, correct_proposal, is_reservation, reservation,
+    };
+    pub use crate::command::{Command, GuardArgs};
+    pub use crate::guard::Guard;
+    pub use crate::node::encode;
+    pub use crate::queue::{QUEUE_MS, WaitQueue};
+    pub use crate::readers::{Readers, WANTED_MS};
+
+    pub mod fake {
+        pub use crate::fake::*;
+    }
+
+    pub mod resp {
+        pub use crate::resp::*;
+    }
+}

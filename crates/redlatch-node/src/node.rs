@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use redlatch_core::names::{ALONE, JOIN, TURN};
-use redlatch_core::wire::{MARKER, batch};
+use redlatch_core::internal::names::{ALONE, JOIN, TURN};
+use redlatch_core::internal::wire::{MARKER, batch};
 use redlatch_core::{Fence, Op, Reply, Standing, Token};
 
 use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry};

@@ -6,8 +6,9 @@
 
 use std::hash::{Hash, Hasher};
 
-use redlatch_core::names::{self, MAX_STEPS, PLACE_MS, RESERVATION_MS};
-use redlatch_core::{QueuePosition, Token, Waiting};
+use redlatch_core::internal::Waiting;
+use redlatch_core::internal::names::{self, MAX_STEPS, PLACE_MS, RESERVATION_MS};
+use redlatch_core::{QueuePosition, Token};
 
 use crate::WallMillis;
 

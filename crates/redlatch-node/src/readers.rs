@@ -3,8 +3,8 @@
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-use redlatch_core::names;
-use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Standing, Token, Waiting};
+use redlatch_core::internal::{Waiting, names};
+use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Standing, Token};
 
 use crate::cell::{
     Cell, Key, RESERVATION_MS, WallMillis, is_released_by, is_reservation, reply, reservation,

@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Reply, Token, Ttl};
-use redlatch_node::{
-    Cell, Guard, Nonce, Notified, RESERVATION_MS, apply, correct_proposal, no_listener, reservation,
-};
+use redlatch_node::internal::{Cell, Guard, RESERVATION_MS, apply, correct_proposal, reservation};
+use redlatch_node::{Nonce, Notified, no_listener};
 
 /// The node's clock, in milliseconds.
 const NOW: u64 = 1_790_000_000_000;
@@ -301,7 +300,7 @@ fn a_node_that_may_have_forgotten_locks_does_not_vote_for_a_while() {
 
 #[test]
 fn readers_do_not_share_a_fence_that_a_writer_has_sealed() {
-    use redlatch_core::wire::{SEAL, SHARED};
+    use redlatch_core::internal::wire::{SEAL, SHARED};
     use redlatch_node::{Node, Value};
 
     const NOW: u64 = 1_790_000_000_000;

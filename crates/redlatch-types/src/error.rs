@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::connecting::TwoDatabases;
-use redlatch_core::inspection::{FOREIGN_TEXT, QUARANTINE_TEXT, RECORD_TEXT};
-use redlatch_core::load::OVERLOADED;
-use redlatch_core::recipes::once::RUNS_AGAIN_IN;
-use redlatch_core::recipes::{Failure, is_suspension};
+use redlatch_core::internal::connecting::TwoDatabases;
+use redlatch_core::internal::inspection::{FOREIGN_TEXT, QUARANTINE_TEXT, RECORD_TEXT};
+use redlatch_core::internal::load::OVERLOADED;
+use redlatch_core::internal::recipes::once::RUNS_AGAIN_IN;
+use redlatch_core::internal::recipes::{Failure, is_suspension};
 use redlatch_core::wire::{KeysError, WireError};
 use redlatch_core::{Cause, ConfigError, Loss, Obstacle, ProposalError, QuorumError, TtlError};
 
@@ -241,9 +241,18 @@ impl Error {
         self.failure() == Failure::Denied
     }
 
+    /// Returns why the lock was lost, if this is [`Error::Lost`].
+    #[must_use]
+    pub const fn loss(&self) -> Option<Loss> {
+        if let Self::Lost { loss, .. } = self { Some(*loss) } else { None }
+    }
+}
+
+/// For Redlatch's own drivers.
+#[doc(hidden)]
+impl Error {
     /// Classifies the error of an acquire, so that a recipe (such as a semaphore) can decide
     /// whether to retry.
-    #[doc(hidden)]
     #[must_use]
     pub fn failure(&self) -> Failure {
         if matches!(self, Self::Invalid(_) | Self::System(_) | Self::Closed) {
@@ -263,7 +272,6 @@ impl Error {
     }
 
     /// Converts the error of a job's last attempt into [`Error::Blocked`], keeping its votes.
-    #[doc(hidden)]
     #[must_use]
     pub fn blocked(
         self,
@@ -277,7 +285,6 @@ impl Error {
 
     /// Converts `AtRisk` to `NoQuorum`, and returns other errors unchanged. A `once` call uses this
     /// when it has claimed a job, but fails to extend the claim's lock.
-    #[doc(hidden)]
     #[must_use]
     pub fn not_prolonged(self) -> Self {
         let Self::AtRisk { resources, votes, .. } = self else { return self };
@@ -285,7 +292,6 @@ impl Error {
     }
 
     /// Creates the error for an acquire of `resources` that failed with `cause`.
-    #[doc(hidden)]
     #[must_use]
     pub fn of(cause: Cause, resources: Resources, votes: Votes) -> Self {
         match cause {
@@ -303,21 +309,18 @@ impl Error {
 
     /// Creates [`Error::Overloaded`], for a call that could not start because its client had too
     /// many calls in flight.
-    #[doc(hidden)]
     #[must_use]
     pub const fn overloaded(resources: Resources) -> Self {
         Self::Overloaded { resources }
     }
 
     /// Creates the error for a setting that the core has rejected.
-    #[doc(hidden)]
     #[must_use]
     pub const fn refused(reason: &'static str) -> Self {
         Self::Invalid(InvalidInput::Options(reason))
     }
 
     /// Converts the error of one of a semaphore's locks into an error of the semaphore `name`.
-    #[doc(hidden)]
     pub fn of_semaphore(mut self, name: &str) -> Self {
         if let Self::Contended { holder, votes, .. } = &mut self {
             *holder = None;
@@ -342,7 +345,6 @@ impl Error {
     }
 
     /// Notes in an acquire's error that the call has used up the requests that it may make.
-    #[doc(hidden)]
     #[must_use]
     pub const fn with_spent_budget(mut self) -> Self {
         if let Self::Contended { votes, .. }
@@ -354,12 +356,6 @@ impl Error {
             votes.has_spent_budget = true;
         }
         self
-    }
-
-    /// Returns why the lock was lost, if this is [`Error::Lost`].
-    #[must_use]
-    pub const fn loss(&self) -> Option<Loss> {
-        if let Self::Lost { loss, .. } = self { Some(*loss) } else { None }
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use redlatch_core::Fence;
-use redlatch_core::inspection::{Content, FOREIGN_HOLDER, RECORD_HOLDER};
+use redlatch_core::internal::inspection::{Content, FOREIGN_HOLDER, RECORD_HOLDER};
 
 use crate::human::Human;
 
@@ -24,8 +24,15 @@ pub struct Holder {
 }
 
 impl Holder {
+    pub(crate) const fn may_renew(&self) -> bool {
+        !self.is_mark
+    }
+}
+
+/// For Redlatch's own drivers.
+#[doc(hidden)]
+impl Holder {
     /// Creates a holder from the client's name and the fence with which it acquired the lock.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(name: Arc<str>, fence: Option<Fence>) -> Self {
         // Read the fence as a timestamp: it is the time of the grant in microseconds, or a little
@@ -35,7 +42,6 @@ impl Holder {
     }
 
     /// Returns the holder that stands for the calling client.
-    #[doc(hidden)]
     #[must_use]
     pub fn this_client() -> Self {
         Self::new("this client".into(), None)
@@ -43,7 +49,6 @@ impl Holder {
 
     /// Describes a holder that is not one Redlatch client, such as readers or a finished job.
     /// Returns `None` if the key is free, reserved, or an ordinary lock.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_content(content: Content) -> Option<Self> {
         let (name, is_mark) = match content {
@@ -55,10 +60,6 @@ impl Holder {
             Content::Free | Content::Reserved | Content::Lock => return None,
         };
         Some(Self { name: name.into(), since: None, is_mark })
-    }
-
-    pub(crate) const fn may_renew(&self) -> bool {
-        !self.is_mark
     }
 }
 

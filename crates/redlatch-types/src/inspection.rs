@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::inspection::{Content, Sighting};
-use redlatch_core::wire::KeyState;
-use redlatch_core::{Agreement, Fence, Quorum};
+use redlatch_core::internal::Agreement;
+use redlatch_core::internal::inspection::{Content, Sighting};
+use redlatch_core::internal::wire::KeyState;
+use redlatch_core::{Fence, Quorum};
 
 use crate::holder::Holder;
 
@@ -55,25 +56,22 @@ pub enum LockState {
     Undecided,
 }
 
-impl LockState {
-    /// Derives the state from the replies of all nodes. If a single client holds the lock, also
-    /// returns a reply that identifies that client.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of(quorum: Quorum, answers: &[Option<Sighting>]) -> (Self, Option<Sighting>) {
-        let keys: Vec<_> = answers.iter().map(|answer| answer.map(|it| it.key)).collect();
-        let (remaining, sighting) = match Agreement::of(quorum, &keys) {
-            Agreement::Free => return (Self::Free, None),
-            Agreement::Undecided => return (Self::Undecided, None),
-            Agreement::Held { remaining, node } => (remaining, answers[node.index()]),
-        };
+/// Derives the state from the replies of all nodes. If a single client holds the lock, also
+/// returns a reply that identifies that client.
+#[must_use]
+pub fn lock_state(quorum: Quorum, answers: &[Option<Sighting>]) -> (LockState, Option<Sighting>) {
+    let keys: Vec<_> = answers.iter().map(|answer| answer.map(|it| it.key)).collect();
+    let (remaining, sighting) = match Agreement::of(quorum, &keys) {
+        Agreement::Free => return (LockState::Free, None),
+        Agreement::Undecided => return (LockState::Undecided, None),
+        Agreement::Held { remaining, node } => (remaining, answers[node.index()]),
+    };
 
-        match sighting.map(|sighting| sighting.content()) {
-            Some(Content::Readers) => (Self::Shared { remaining }, None),
-            Some(Content::Revoked) => (Self::Revoked { remaining }, None),
-            Some(Content::Done) => (Self::Done { remaining }, None),
-            Some(_) | None => (Self::Held { remaining }, sighting),
-        }
+    match sighting.map(|sighting| sighting.content()) {
+        Some(Content::Readers) => (LockState::Shared { remaining }, None),
+        Some(Content::Revoked) => (LockState::Revoked { remaining }, None),
+        Some(Content::Done) => (LockState::Done { remaining }, None),
+        Some(_) | None => (LockState::Held { remaining }, sighting),
     }
 }
 
@@ -104,15 +102,12 @@ pub enum NodeState {
     },
 }
 
-impl NodeState {
-    /// Converts a node's reply, leaving out the fingerprint of the token.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of(key: &KeyState) -> Self {
-        let fence = key.fence.map(Fence::get);
-        match key.holder {
-            None => Self::Free { fence },
-            Some(_) => Self::Held { remaining: key.remaining, fence },
-        }
+/// Converts a node's reply, leaving out the fingerprint of the token.
+#[must_use]
+pub fn node_state(key: &KeyState) -> NodeState {
+    let fence = key.fence.map(Fence::get);
+    match key.holder {
+        None => NodeState::Free { fence },
+        Some(_) => NodeState::Held { remaining: key.remaining, fence },
     }
 }

@@ -16,17 +16,24 @@ mod recipes;
 mod redact;
 mod resources;
 mod revoke;
+#[expect(missing_docs, reason = "internal")]
 mod semaphore;
 mod votes;
 
 pub use error::{Error, Found, InvalidInput};
 pub use holder::Holder;
 pub use inspection::{Inspection, LockState, NodeInspection, NodeState};
-pub use keys::{client_key, settings_key};
 pub use options::Options;
 pub use recipes::Outcome;
 pub use redact::redact;
 pub use resources::Resources;
-pub use revoke::Revoker;
-pub use semaphore::{Permits, find_permit};
 pub use votes::{Vote, Votes};
+
+/// What Redlatch's drivers share. Any release may change it.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::inspection::{lock_state, node_state};
+    pub use crate::keys::{client_key, settings_key};
+    pub use crate::revoke::Revoker;
+    pub use crate::semaphore::{Permits, find_permit};
+}

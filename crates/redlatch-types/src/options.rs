@@ -3,9 +3,10 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use redlatch_core::recipes::{NOT_SHARED, lead, once};
+use redlatch_core::internal::recipes::{NOT_SHARED, lead, once};
+use redlatch_core::internal::settings;
 use redlatch_core::wire::Dialect;
-use redlatch_core::{Config, Drift, Quorum, Retry, Ttl, settings};
+use redlatch_core::{Config, Drift, Quorum, Retry, Ttl};
 
 use crate::error::Error;
 
@@ -194,41 +195,68 @@ impl Options {
         Self { is_shared: true, ..self }
     }
 
-    #[doc(hidden)]
+    /// Sets another ttl.
+    #[must_use]
+    pub const fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl, ..self }
+    }
+
+    fn retry(&self) -> Retry {
+        let mut retry = match (self.max_wait(), self.max_attempts) {
+            (Duration::ZERO, _) => Retry::never(),
+            (wait, None) => Retry::within(wait),
+            (wait, Some(attempts)) => Retry::within(wait).with_max_attempts(attempts),
+        };
+
+        if let Some((min, max)) = self.delays {
+            retry = retry.with_delays(min, max);
+        }
+        let is_counted = self.max_attempts.is_some_and(|attempts| attempts < NonZeroU32::MAX);
+        let is_exact = is_counted && self.has_delays() && self.can_wait();
+        if is_exact {
+            retry = retry.exactly();
+        }
+
+        match self.first_attempt {
+            FirstAttempt::Complete => retry,
+            FirstAttempt::WithinWait => retry.ending_in_time(),
+            FirstAttempt::Only => retry.with_free_attempts(0),
+        }
+    }
+}
+
+/// For Redlatch's own drivers.
+#[doc(hidden)]
+impl Options {
     pub const fn is_shared(&self) -> bool {
         self.is_shared
     }
 
     /// Rejects shared options, for calls such as a semaphore's, where a shared lock would let every
     /// client in.
-    #[doc(hidden)]
     pub fn exclusive(self) -> Result<Self, Error> {
         if self.is_shared { Err(Error::refused(NOT_SHARED)) } else { Ok(self) }
     }
 
     /// Returns `true` if the lock gets a fence.
-    #[doc(hidden)]
     pub const fn has_fence(&self) -> bool {
         !matches!(self.has_fence, Some(false))
     }
 
     /// Returns `true` if this acquire is a step in a semaphore's search for a permit. Metrics omit
     /// such an acquire, because the application may never see it.
-    #[doc(hidden)]
     pub fn is_internal(&self) -> bool {
         matches!(self.purpose, Purpose::Search { .. })
     }
 
     /// Returns how long a semaphore call had waited before this acquire. Zero for any other
     /// acquire.
-    #[doc(hidden)]
     pub const fn waited(&self) -> Duration {
         if let Purpose::Search { waited } = self.purpose { waited } else { Duration::ZERO }
     }
 
     /// Checks that these options can be the defaults of a client: they must not set a ttl or
     /// `shared`.
-    #[doc(hidden)]
     pub fn for_defaults(self) -> Result<Self, Error> {
         if self.is_shared || !self.ttl.is_zero() {
             return Err(Error::refused(
@@ -239,7 +267,6 @@ impl Options {
     }
 
     /// Takes each option that is not set from the `defaults` of the client.
-    #[doc(hidden)]
     pub fn or(self, defaults: &Self) -> Self {
         // If the call sets its own wait, ignore the default `max_attempts`, which could end the
         // call before that wait is over.
@@ -258,73 +285,57 @@ impl Options {
         }
     }
 
-    /// Sets another ttl.
-    #[must_use]
-    pub const fn ttl(self, ttl: Duration) -> Self {
-        Self { ttl, ..self }
-    }
-
     /// Returns `true` if the call may wait for a holder: the wait is not zero, and `max_attempts`
     /// is not 1.
-    #[doc(hidden)]
     pub fn can_wait(&self) -> bool {
         self.max_attempts != Some(NonZeroU32::MIN) && self.wait != Some(Duration::ZERO)
     }
 
     /// Returns the maximum number of attempts, if the application has set it.
-    #[doc(hidden)]
     pub const fn attempts(&self) -> Option<NonZeroU32> {
         self.max_attempts
     }
 
     /// Returns `true` if the application has set delays between attempts that differ from the
     /// defaults.
-    #[doc(hidden)]
     pub fn has_delays(&self) -> bool {
         self.delays.is_some_and(|delays| delays != (Retry::MIN_DELAY, Retry::MAX_DELAY))
     }
 
     /// Returns the shortest delay between attempts, or `None` unless the delays [differ from the
     /// defaults](Self::has_delays).
-    #[doc(hidden)]
     pub fn min_delay(&self) -> Option<Duration> {
         self.delays.filter(|_| self.has_delays()).map(|(min, _)| min)
     }
 
     /// Limits the call to one attempt, not counting extra attempts such as those after a split
     /// vote.
-    #[doc(hidden)]
     pub fn once(self) -> Self {
         Self { wait: None, max_attempts: Some(NonZeroU32::MIN), ..self }
     }
 
     /// Returns the wait, or the default wait.
-    #[doc(hidden)]
     pub fn max_wait(&self) -> Duration {
         self.wait.unwrap_or(Self::WAIT)
     }
 
     /// Sets the wait if the application has not.
-    #[doc(hidden)]
     pub fn waits_by_default(self, wait: Duration) -> Self {
         Self { wait: self.wait.or(Some(wait)), ..self }
     }
 
     /// Sets the node timeout if the application has not.
-    #[doc(hidden)]
     pub fn node_timeout_by_default(self, node_timeout: Duration) -> Self {
         Self { node_timeout: self.node_timeout.or(Some(node_timeout)), ..self }
     }
 
     /// Renews the lock for as long as its work runs, unless the application has set a limit.
-    #[doc(hidden)]
     pub fn for_work(self) -> Self {
         Self { renewal: self.renewal.or(Some(Renew::ForWork)), ..self }
     }
 
     /// Returns the `wait` argument for [`once::Contest::new`]. It is zero if the options allow only
     /// one attempt, and otherwise `None` if no wait is set.
-    #[doc(hidden)]
     pub fn job_wait(&self) -> Option<Duration> {
         if self.can_wait() { self.wait } else { Some(Duration::ZERO) }
     }
@@ -332,7 +343,6 @@ impl Options {
     /// Returns the options with which the winner of a job's run holds its lock. `self.ttl` is taken
     /// as `keep`, the time for which the nodes remember the run. `is_metered` means that the
     /// platform limits the number of requests.
-    #[doc(hidden)]
     pub fn for_run(
         self,
         defaults: &Self,
@@ -351,14 +361,12 @@ impl Options {
     }
 
     /// Returns the options for one attempt to claim a run.
-    #[doc(hidden)]
     pub fn for_claim(&self) -> Self {
         Self { purpose: Purpose::Claim, ..self.clone().once() }
     }
 
     /// Returns the options for a candidate in a leader election. A leader is meant to keep its
     /// lock, so a long hold is not worth a warning.
-    #[doc(hidden)]
     pub fn for_term(self) -> Self {
         let renewal = self.renewal.or(Some(Renew::UpTo(Duration::MAX)));
         Self { renewal, ..self.wait(lead::CAMPAIGN) }
@@ -368,7 +376,6 @@ impl Options {
     ///
     /// The call makes attempts on several locks, one for each permit. So `max_attempts` is replaced
     /// by a limit on the wait: the time that so many attempts would take on one lock.
-    #[doc(hidden)]
     pub fn for_permit(self, is_http: bool) -> Result<Self, Error> {
         // Over HTTP, attempts are spread over the whole wait by default, so `max_attempts` should
         // not shorten the wait unless it is 1. Assuming an unlimited delay has that effect.
@@ -381,7 +388,6 @@ impl Options {
 
     /// Returns the options for a further acquire of a semaphore call. `waited` is how long the call
     /// has waited for a permit so far.
-    #[doc(hidden)]
     pub fn for_search(&self, waited: Duration) -> Self {
         Self { purpose: Purpose::Search { waited }, ..self.clone() }
     }
@@ -391,27 +397,23 @@ impl Options {
     /// If the call can wait, the attempt is not retried after a split vote, so that the call moves
     /// on to other permits. With such retries, two calls could keep splitting the vote on one
     /// permit for seconds while a node hangs.
-    #[doc(hidden)]
     pub fn for_try(self) -> Self {
         let first_attempt = if self.can_wait() { FirstAttempt::Only } else { self.first_attempt };
         Self { first_attempt, ..self.once() }
     }
 
     /// Ends all attempts within `left`, including the first attempt.
-    #[doc(hidden)]
     pub fn within(self, left: Duration) -> Self {
         Self { wait: Some(left), first_attempt: FirstAttempt::WithinWait, ..self }
     }
 
     /// Returns the time limit that [`within`](Self::within) has set for all attempts, including the
     /// first. `None` if the first attempt gets its full time.
-    #[doc(hidden)]
     pub fn deadline(&self) -> Option<Duration> {
         if self.first_attempt == FirstAttempt::WithinWait { self.wait } else { None }
     }
 
     /// Subtracts from the wait the time that an acquire has already `waited` inside the client.
-    #[doc(hidden)]
     pub fn after(self, waited: Duration) -> Self {
         // Don't let a nonzero wait drop below 1 ns. A wait of zero would mean one attempt without a
         // deadline.
@@ -420,7 +422,6 @@ impl Options {
     }
 
     /// Builds the core's [`Config`] from these options.
-    #[doc(hidden)]
     pub fn config(&self, quorum: Quorum) -> Result<Config, Error> {
         if self.recover_after.is_some() {
             return Err(Error::refused(
@@ -450,29 +451,6 @@ impl Options {
             Purpose::Lock | Purpose::Search { .. } => config,
         };
         Ok(if self.is_shared { config.shared() } else { config })
-    }
-
-    fn retry(&self) -> Retry {
-        let mut retry = match (self.max_wait(), self.max_attempts) {
-            (Duration::ZERO, _) => Retry::never(),
-            (wait, None) => Retry::within(wait),
-            (wait, Some(attempts)) => Retry::within(wait).with_max_attempts(attempts),
-        };
-
-        if let Some((min, max)) = self.delays {
-            retry = retry.with_delays(min, max);
-        }
-        let is_counted = self.max_attempts.is_some_and(|attempts| attempts < NonZeroU32::MAX);
-        let is_exact = is_counted && self.has_delays() && self.can_wait();
-        if is_exact {
-            retry = retry.exactly();
-        }
-
-        match self.first_attempt {
-            FirstAttempt::Complete => retry,
-            FirstAttempt::WithinWait => retry.ending_in_time(),
-            FirstAttempt::Only => retry.with_free_attempts(0),
-        }
     }
 }
 

@@ -1,10 +1,4 @@
-//! The outcome of a job that runs once, and the name of its lock.
-
-use std::fmt;
-
-use redlatch_core::names::RUN_SEPARATOR;
-
-use crate::resources::Resources;
+//! The outcome of a job that runs once.
 
 /// The result of `Redlatch::run_once`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,13 +19,5 @@ impl<T> Outcome<T> {
             Self::Ran(output) => Some(output),
             Self::DoneElsewhere | Self::RunningElsewhere => None,
         }
-    }
-}
-
-impl Resources {
-    /// Returns the name of the lock for one run of a job.
-    #[doc(hidden)]
-    pub fn of_run(job: &str, run: impl fmt::Display) -> Self {
-        format!("{job}{RUN_SEPARATOR}{run}").into()
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
+use redlatch_core::internal::names::RUN_SEPARATOR;
 use redlatch_core::wire::{Keys, KeysError};
 
 /// One resource, or several that are locked together.
@@ -26,9 +27,17 @@ impl Resources {
     pub fn names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.0.iter().map(|name| &**name)
     }
+}
+
+/// For Redlatch's own drivers.
+#[doc(hidden)]
+impl Resources {
+    /// Returns the name of the lock for one run of a job.
+    pub fn of_run(job: &str, run: impl fmt::Display) -> Self {
+        format!("{job}{RUN_SEPARATOR}{run}").into()
+    }
 
     /// Returns the same resources, with `prefix` before each name.
-    #[doc(hidden)]
     pub fn prefixed(&self, prefix: &[u8]) -> Self {
         if prefix.is_empty() {
             return self.clone();
@@ -37,13 +46,11 @@ impl Resources {
     }
 
     /// Strips the prefix that [`prefixed`](Self::prefixed) adds.
-    #[doc(hidden)]
     pub fn without_prefix(&self, prefix: &[u8]) -> Self {
         self.names().map(|name| name.trim_prefix(prefix)).collect()
     }
 
     /// Returns the names as the keys of one lock.
-    #[doc(hidden)]
     pub fn keys(&self) -> Result<Keys<'_>, KeysError> {
         let mut names: [&[u8]; Keys::MAX] = [b""; Keys::MAX];
         let count = self.0.len();

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use redlatch_core::inspection::{Content, Sighting};
-use redlatch_core::recipes::revoke::{Read, Revocation, RevocationEnd, Survey};
+use redlatch_core::internal::inspection::{Content, Sighting};
+use redlatch_core::internal::recipes::revoke::{Read, Revocation, RevocationEnd, Survey};
 use redlatch_core::{NodeId, NodeSet, Op, Quorum, Token};
 
 use crate::{Error, Found, Resources, Vote, Votes};

@@ -6,15 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use redlatch_core::names::{PERMIT_COUNT, PERMIT_SEPARATOR};
-use redlatch_core::recipes::semaphore::{self, Search, Step};
+use redlatch_core::internal::names::{PERMIT_COUNT, PERMIT_SEPARATOR};
+use redlatch_core::internal::recipes::semaphore::{self, Search, Step};
 use redlatch_core::wire::Dialect;
 use redlatch_core::{Instant, NodeId, NodeSet};
 
 use crate::{Error, Options, Resources, Vote, Votes};
 
 /// The permits of a semaphore. Each permit is a separate lock.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Permits {
     pub name: Arc<str>,
@@ -92,7 +91,6 @@ impl Permits {
 /// `acquire(permit, options, max_requests)` acquires one permit, with at most `max_requests` HTTP
 /// requests. Dropping its future cancels the acquire. `read(node, delay, timeout)` waits for
 /// `delay`, and then gets the values of all permits from `node`.
-#[doc(hidden)]
 pub async fn find_permit<G, A, R>(
     mut search: Search,
     options: &Options,

@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::inspection::{Content, LATE_TEXT, is_late};
-use redlatch_core::wire::Diagnosis;
+use redlatch_core::internal::inspection::{Content, LATE_TEXT, is_late};
+use redlatch_core::internal::wire::Diagnosis;
 use redlatch_core::{Response, Session};
 
 use crate::human::Human;
@@ -39,13 +39,13 @@ pub enum Vote {
     NoAnswer,
 }
 
+/// For Redlatch's own drivers.
+#[doc(hidden)]
 impl Vote {
     /// The error text for a node that has timed out.
-    #[doc(hidden)]
     pub const TIMED_OUT: &str = "no answer in time";
 
     /// Converts a node's response to its vote. The text of a failure is [redacted](redact).
-    #[doc(hidden)]
     #[must_use]
     pub fn of<E: fmt::Display>(response: Response<E>) -> Self {
         match response {
@@ -60,7 +60,6 @@ impl Vote {
 
     /// Returns `true` if the text of a failure shows that the node was unreachable. Any other
     /// failure may be an error reply.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_unreachable(error: &str) -> bool {
         const SIGNS: [&str; 8] = [
@@ -115,64 +114,9 @@ pub struct Votes {
 }
 
 impl Votes {
-    /// Builds the votes from each node's most informative response in `session`. `names` has the
-    /// names of the nodes, in order.
-    #[doc(hidden)]
-    pub fn of<E: fmt::Display>(
-        names: impl Iterator<Item = Arc<str>>,
-        session: &Session<E>,
-    ) -> Self {
-        let nodes = names.zip(session.explanation().map(Vote::of)).collect();
-        let overdue =
-            session.explanation().enumerate().filter(|(_, it)| matches!(it, Response::Overdue));
-        let overdue = overdue.map(|(index, _)| (index, Vote::TIMED_OUT.into())).collect();
-        let is_denied = session.is_denied();
-        let content = session.rejected_by();
-        Self { overdue, is_denied, content, ..Self::new(nodes) }
-    }
-
-    /// Creates votes from the name and the vote of each node.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new(nodes: Vec<(Arc<str>, Vote)>) -> Self {
-        Self {
-            nodes,
-            overdue: Box::default(),
-            are_on_permit: false,
-            is_denied: false,
-            has_spent_budget: false,
-            content: Content::Lock,
-        }
-    }
-
-    /// If the node at `index` has timed out, appends `cause` to its error text.
-    #[doc(hidden)]
-    pub fn explain_timeout(&mut self, index: usize, cause: &str) {
-        let error = self.texts().nth(index).and_then(|(_, _, error)| error);
-        if error == Some(Vote::TIMED_OUT) {
-            self.nodes[index].1 = Vote::Failed(format!("{}: {cause}", Vote::TIMED_OUT));
-        }
-    }
-
-    /// Appends `awaited` to the error text of the overdue node at `index`. `awaited` describes what
-    /// the client was waiting for instead of a reply, such as a handshake.
-    #[doc(hidden)]
-    pub fn explain_wait(&mut self, index: usize, awaited: &str) {
-        if let Some((_, text)) = self.overdue.iter_mut().find(|(node, _)| *node == index) {
-            *text = format!("{text}, {awaited}").into();
-        }
-    }
-
     /// Returns the name and the vote of each node.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Vote)> {
         self.nodes.iter().map(|(name, vote)| (&**name, vote))
-    }
-
-    /// Returns `true` if a node has failed for a reason other than being unreachable.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_answered_error(&self) -> bool {
-        self.failures().any(|(_, error)| !Vote::is_unreachable(error))
     }
 
     /// Returns `true` if a node has rejected, and a majority has accepted or rejected.
@@ -181,54 +125,6 @@ impl Votes {
         let accepted = votes().filter(|vote| **vote == Vote::Accepted).count();
         let rejected = votes().filter(|vote| matches!(vote, Vote::Rejected { .. })).count();
         rejected > 0 && 2 * (accepted + rejected) > self.nodes.len()
-    }
-
-    /// Describes how many nodes have failed and why, with advice for known errors.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn summary(&self) -> String {
-        let all = self.nodes.len();
-        let needed = self.nodes.len() / 2 + 1;
-        let failed = self.failures().count();
-        let left = all - failed;
-        let accepted = self.iter().filter(|(_, vote)| **vote == Vote::Accepted).count();
-        if is_late(all, accepted, failed) {
-            return format!("{LATE_TEXT}{}", self.reasons());
-        }
-        if left >= needed {
-            return format!("too few nodes agreed in time{}{}", self.reasons(), self.advice());
-        }
-
-        // Say "at most" if a reply is still pending: an attempt can fail before all nodes have
-        // replied, so more nodes may be down.
-        let is_cut_short =
-            self.texts().any(|(_, vote, text)| *vote == Vote::NoAnswer && text.is_none());
-        let at_most = if is_cut_short { "at most" } else { "only" };
-        let are = if left == 1 { "is" } else { "are" };
-        let count = match (all, self.has_answered_error()) {
-            (1, _) => String::new(),
-            (_, true) => format!("{failed} of {all} nodes failed: "),
-            (_, false) if left == 0 => format!("none of the {all} nodes is reachable: "),
-            (_, false) => {
-                format!("{at_most} {left} of {all} nodes {are} reachable ({needed} needed): ")
-            }
-        };
-
-        let with_nodes = |error| {
-            let names: Vec<_> = self.failures().filter(|it| it.1 == error).map(|it| it.0).collect();
-            format!("{}: {error}", names.join(", "))
-        };
-        let errors: Vec<_> = distinct(self.failures().map(|it| it.1)).map(with_nodes).collect();
-        format!("{count}{}{}", errors.join("; "), self.advice())
-    }
-
-    /// Lists the votes of the nodes that did not accept, in parentheses after a space. The string
-    /// is empty if all nodes accepted.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn reasons(&self) -> String {
-        let reasons = self.list(|vote| *vote != Vote::Accepted);
-        if reasons.is_empty() { reasons } else { format!(" ({reasons})") }
     }
 
     fn list(&self, is_listed: fn(&Vote) -> bool) -> String {
@@ -268,6 +164,106 @@ impl Votes {
             };
             (name, vote, error)
         })
+    }
+}
+
+/// For Redlatch's own drivers.
+#[doc(hidden)]
+impl Votes {
+    /// Builds the votes from each node's most informative response in `session`. `names` has the
+    /// names of the nodes, in order.
+    pub fn of<E: fmt::Display>(
+        names: impl Iterator<Item = Arc<str>>,
+        session: &Session<E>,
+    ) -> Self {
+        let nodes = names.zip(session.explanation().map(Vote::of)).collect();
+        let overdue =
+            session.explanation().enumerate().filter(|(_, it)| matches!(it, Response::Overdue));
+        let overdue = overdue.map(|(index, _)| (index, Vote::TIMED_OUT.into())).collect();
+        let is_denied = session.is_denied();
+        let content = session.rejected_by();
+        Self { overdue, is_denied, content, ..Self::new(nodes) }
+    }
+
+    /// Creates votes from the name and the vote of each node.
+    #[must_use]
+    pub fn new(nodes: Vec<(Arc<str>, Vote)>) -> Self {
+        Self {
+            nodes,
+            overdue: Box::default(),
+            are_on_permit: false,
+            is_denied: false,
+            has_spent_budget: false,
+            content: Content::Lock,
+        }
+    }
+
+    /// If the node at `index` has timed out, appends `cause` to its error text.
+    pub fn explain_timeout(&mut self, index: usize, cause: &str) {
+        let error = self.texts().nth(index).and_then(|(_, _, error)| error);
+        if error == Some(Vote::TIMED_OUT) {
+            self.nodes[index].1 = Vote::Failed(format!("{}: {cause}", Vote::TIMED_OUT));
+        }
+    }
+
+    /// Appends `awaited` to the error text of the overdue node at `index`. `awaited` describes what
+    /// the client was waiting for instead of a reply, such as a handshake.
+    pub fn explain_wait(&mut self, index: usize, awaited: &str) {
+        if let Some((_, text)) = self.overdue.iter_mut().find(|(node, _)| *node == index) {
+            *text = format!("{text}, {awaited}").into();
+        }
+    }
+
+    /// Returns `true` if a node has failed for a reason other than being unreachable.
+    #[must_use]
+    pub fn has_answered_error(&self) -> bool {
+        self.failures().any(|(_, error)| !Vote::is_unreachable(error))
+    }
+
+    /// Describes how many nodes have failed and why, with advice for known errors.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let all = self.nodes.len();
+        let needed = self.nodes.len() / 2 + 1;
+        let failed = self.failures().count();
+        let left = all - failed;
+        let accepted = self.iter().filter(|(_, vote)| **vote == Vote::Accepted).count();
+        if is_late(all, accepted, failed) {
+            return format!("{LATE_TEXT}{}", self.reasons());
+        }
+        if left >= needed {
+            return format!("too few nodes agreed in time{}{}", self.reasons(), self.advice());
+        }
+
+        // Say "at most" if a reply is still pending: an attempt can fail before all nodes have
+        // replied, so more nodes may be down.
+        let is_cut_short =
+            self.texts().any(|(_, vote, text)| *vote == Vote::NoAnswer && text.is_none());
+        let at_most = if is_cut_short { "at most" } else { "only" };
+        let are = if left == 1 { "is" } else { "are" };
+        let count = match (all, self.has_answered_error()) {
+            (1, _) => String::new(),
+            (_, true) => format!("{failed} of {all} nodes failed: "),
+            (_, false) if left == 0 => format!("none of the {all} nodes is reachable: "),
+            (_, false) => {
+                format!("{at_most} {left} of {all} nodes {are} reachable ({needed} needed): ")
+            }
+        };
+
+        let with_nodes = |error| {
+            let names: Vec<_> = self.failures().filter(|it| it.1 == error).map(|it| it.0).collect();
+            format!("{}: {error}", names.join(", "))
+        };
+        let errors: Vec<_> = distinct(self.failures().map(|it| it.1)).map(with_nodes).collect();
+        format!("{count}{}{}", errors.join("; "), self.advice())
+    }
+
+    /// Lists the votes of the nodes that did not accept, in parentheses after a space. The string
+    /// is empty if all nodes accepted.
+    #[must_use]
+    pub fn reasons(&self) -> String {
+        let reasons = self.list(|vote| *vote != Vote::Accepted);
+        if reasons.is_empty() { reasons } else { format!(" ({reasons})") }
     }
 }
 

@@ -13,8 +13,8 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use js_sys::{Promise, Reflect};
-use redlatch_core::connecting::{WORKER_IDLE, WORKER_INVOCATIONS};
-use redlatch_core::load::MAX_INVOCATIONS;
+use redlatch_core::internal::connecting::{WORKER_IDLE, WORKER_INVOCATIONS};
+use redlatch_core::internal::load::MAX_INVOCATIONS;
 use wasm_bindgen::prelude::*;
 use wasm_bindgen_futures::{JsFuture, spawn_local};
 

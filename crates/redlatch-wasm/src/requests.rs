@@ -12,7 +12,7 @@ use core::num::NonZeroU32;
 use core::time::Duration;
 
 use redlatch_core::Retry;
-use redlatch_core::settings::{MAX_POLL_DELAY, MAX_REQUESTS, WAIT};
+use redlatch_core::internal::settings::{MAX_POLL_DELAY, MAX_REQUESTS, WAIT};
 
 /// How many extra requests a call gets for each second that its wait exceeds [`WAIT`], if requests
 /// are not metered. Half this rate is too low: with 20 queued waiters, some run out of requests for
@@ -67,7 +67,10 @@ pub(crate) fn spread(
     let extra = extra(wait, nodes, None, is_metered).unwrap_or(0);
     let budget = (MAX_REQUESTS + extra).saturating_sub(others);
     let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, budget));
-    (Retry::spread(wait, attempts), commands(attempts.get(), nodes).max(budget))
+    (
+        redlatch_core::internal::spread_attempts(wait, attempts),
+        commands(attempts.get(), nodes).max(budget),
+    )
 }
 
 /// Returns the command budget for a call whose `delay` between attempts was set by the application.

@@ -193,7 +193,7 @@ async fn upstash_without_key_locking_gets_the_scripts_as_they_are() {
     Redlatch::new([node]).unwrap().inspect("report").await.unwrap();
 
     let commands: Vec<_> = fetch.requests.take().iter().map(|it| arguments(&it.1)).collect();
-    let script = redlatch_core::wire::INSPECT;
+    let script = redlatch_core::internal::wire::INSPECT;
     assert_eq!(commands[0][..2], ["EVALSHA", script.sha1]);
     assert_eq!(commands[1][..2], ["EVAL", script.text]);
 }

@@ -5,9 +5,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use redlatch_core::settings::{self, ASK_TIMEOUT};
-use redlatch_core::{NodeClock, NodeList, Quorum};
-use redlatch_types::{Error, InvalidInput, Options, settings_key};
+use redlatch_core::internal::NodeClock;
+use redlatch_core::internal::settings::{self, ASK_TIMEOUT};
+use redlatch_core::{NodeList, Quorum};
+use redlatch_types::internal::settings_key;
+use redlatch_types::{Error, InvalidInput, Options};
 
 use crate::client::{Inner, Redlatch};
 use crate::diagnostic::Diagnostic;
@@ -423,21 +425,6 @@ impl Builder {
         Self { accepts_other_nodes: true, ..self }
     }
 
-    /// Sets the timeout for an inspection, a health check, or any other query that no lock depends
-    /// on. Default: 1 s.
-    #[doc(hidden)]
-    pub fn ask_timeout(self, ask_timeout: Duration) -> Self {
-        Self { query_timeout: ask_timeout, ..self }
-    }
-
-    /// Sets the minimum time that the client's first acquire allows for the remaining nodes once it
-    /// has a majority. This is for the CLI, which takes only one lock. See
-    /// [`NodeList::with_first_wait`].
-    #[doc(hidden)]
-    pub fn first_wait(self, first_wait: Duration) -> Self {
-        Self { first_wait, ..self }
-    }
-
     /// Does not publish this client's name to other clients.
     pub fn anonymous(self) -> Self {
         Self { client_name: None, ..self }
@@ -582,6 +569,23 @@ impl Builder {
     pub(crate) fn add(mut self, name: Arc<str>, endpoint: Endpoint) -> Self {
         self.nodes.push(Ok(Address { name, endpoint, unused: Vec::new(), tls_parameter: None }));
         self
+    }
+}
+
+/// For Redlatch's CLI and tests.
+#[doc(hidden)]
+impl Builder {
+    /// Sets the timeout for an inspection, a health check, or any other query that no lock depends
+    /// on. Default: 1 s.
+    pub fn ask_timeout(self, ask_timeout: Duration) -> Self {
+        Self { query_timeout: ask_timeout, ..self }
+    }
+
+    /// Sets the minimum time that the client's first acquire allows for the remaining nodes once it
+    /// has a majority. This is for the CLI, which takes only one lock. See
+    /// [`NodeList::with_first_wait`].
+    pub fn first_wait(self, first_wait: Duration) -> Self {
+        Self { first_wait, ..self }
     }
 }
 

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::recipes::mark::NOT_MARKED;
-use redlatch_core::settings::HELD_LONG;
-use redlatch_core::wire::Diagnosis;
+use redlatch_core::internal::recipes::mark::NOT_MARKED;
+use redlatch_core::internal::settings::HELD_LONG;
+use redlatch_core::internal::wire::Diagnosis;
 use redlatch_types::{Resources, Vote};
 
 /// A problem with a node, or with all nodes together. `Display` names the node and says what is

@@ -65,8 +65,8 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use redlatch_core::{NodeId, Token};
 #[doc(inline)]
-pub use redlatch_node::fake::Cause;
-use redlatch_node::fake::{Behavior, Mode, NODES, Nodes, STRANGER};
+pub use redlatch_node::internal::fake::Cause;
+use redlatch_node::internal::fake::{Behavior, Mode, NODES, Nodes, STRANGER};
 use redlatch_types::{Error, Resources};
 
 use self::node::FakeNode;

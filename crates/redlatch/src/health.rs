@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
-use redlatch_core::wire::{DECLARE_FRESH, Dialect};
+use redlatch_core::internal::wire::DECLARE_FRESH;
+use redlatch_core::wire::Dialect;
 use redlatch_core::{Config, Instant, Op, Proposal, Token, Ttl};
 use redlatch_types::{Resources, redact};
 

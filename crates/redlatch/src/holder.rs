@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use redlatch_core::Instant;
-use redlatch_core::wire::CLIENT_NAME_RETENTION;
-use redlatch_types::{client_key, redact};
+use redlatch_core::internal::wire::CLIENT_NAME_RETENTION;
+use redlatch_types::internal::client_key;
+use redlatch_types::redact;
 
 use crate::node::{Node, lookup};
 use crate::sync::lock;

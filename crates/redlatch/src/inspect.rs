@@ -5,10 +5,11 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::inspection::{Content, Sighting};
-use redlatch_core::names::{POLLER, POLLER_SCORE};
+use redlatch_core::internal::inspection::{Content, Sighting};
+use redlatch_core::internal::names::{POLLER, POLLER_SCORE};
 use redlatch_core::{Op, Quorum, Token};
-use redlatch_types::{Holder, Inspection, LockState, NodeInspection, NodeState};
+use redlatch_types::internal::{lock_state, node_state};
+use redlatch_types::{Holder, Inspection, NodeInspection};
 
 use crate::clock;
 use crate::engine::{LockContext, command, unexpected};
@@ -25,7 +26,7 @@ pub(crate) async fn inspect(
     let query = |node| query(node, |connection| read_key_and_queue(&context, node, connection));
     let replies = join_all(nodes.iter().map(query)).await;
     let sightings: Vec<_> = replies.iter().map(|reply| Some(reply.as_ref().ok()?.0)).collect();
-    let (state, holder) = match LockState::of(quorum, &sightings) {
+    let (state, holder) = match lock_state(quorum, &sightings) {
         (state, Some(sighting)) => (state, name_holder(&sighting, nodes, &names).await),
         (state, None) => (state, None),
     };
@@ -37,7 +38,7 @@ pub(crate) async fn inspect(
     let nodes = nodes.iter().zip(&replies).map(|(node, reply)| NodeInspection {
         node: node.name().clone(),
         state: match reply {
-            Ok((sighting, _)) => Ok(NodeState::of(&sighting.key)),
+            Ok((sighting, _)) => Ok(node_state(&sighting.key)),
             Err(error) => Err(error.to_string()),
         },
     });

@@ -34,7 +34,7 @@ pub struct LeaseParts {
 
 #[cfg(feature = "serde")]
 mod serialized {
-    use redlatch_core::embed::LeaseText;
+    use redlatch_core::internal::LeaseText;
     use serde::de::Error as _;
     use serde::ser::Error as _;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
-use redlatch_core::names::NOTIFY_CHANNEL;
+use redlatch_core::internal::names::NOTIFY_CHANNEL;
 use redlatch_core::{Instant, NodeId, NodeList, NodeSet};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;

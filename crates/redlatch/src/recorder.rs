@@ -6,7 +6,7 @@ mod on {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU8, Ordering};
 
-    use redlatch_core::recipes::mark::MarkEnd;
+    use redlatch_core::internal::recipes::mark::MarkEnd;
     use redlatch_core::{
         Cause, Command, CommandId, Event, Instant, Loss, MAX_NODES, Op, Released, Reply,
     };
@@ -405,7 +405,7 @@ pub(crate) use on::{ClientMetrics, LockMetrics, NodeMetrics, WindowMetrics};
 mod off {
     use std::sync::Arc;
 
-    use redlatch_core::recipes::mark::MarkEnd;
+    use redlatch_core::internal::recipes::mark::MarkEnd;
     use redlatch_core::{Command, CommandId, Event, Instant, Op, Reply};
 
     use super::End;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use redlatch_core::wire::{Form, Value, all_scripts, encode_declare_fresh};
+use redlatch_core::internal::wire::encode_declare_fresh;
+use redlatch_core::wire::{Form, Value, all_scripts};
 
 use crate::engine::command;
 use crate::inspect::query;

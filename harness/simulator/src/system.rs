@@ -13,9 +13,10 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use std::hash::Hash;
 
-use redlatch_core::wire::KeyState;
+use redlatch_core::internal::Agreement;
+use redlatch_core::internal::wire::KeyState;
 use redlatch_core::{
-    Agreement, Config, Event, Instant, Lease, Proposal, QueuePosition, Quorum, Reply, Tally, Token,
+    Config, Event, Instant, Lease, Proposal, QueuePosition, Quorum, Reply, Tally, Token,
 };
 use redlatch_node::{Nonce, Notify, WallMillis};
 
@@ -130,7 +131,7 @@ pub trait Client: Debug {
     /// Handles one input at `now` on the client's clock, and puts the resulting requests and events
     /// into `out`.
     ///
-    /// The checker expects the same events as from [`redlatch_core::Lock`]:
+    /// The checker expects the same events as from [`redlatch_core::internal::Lock`]:
     ///
     /// - An acquire ends with `Granted` or `Failed`.
     /// - A held lease ends with a release, or with `Lost` no later than its `valid_until`.

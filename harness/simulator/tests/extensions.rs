@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use redlatch_core::{
-    Command, CommandId, Config, Event, Instant, Lock, Op, Quorum, Renewal, Reply, Ttl,
-};
+use redlatch_core::internal::Lock;
+use redlatch_core::{Command, CommandId, Config, Event, Instant, Op, Quorum, Renewal, Reply, Ttl};
 use redlatch_simulator::internal::{Dice, Schedule};
 
 use crate::seed::seeds;

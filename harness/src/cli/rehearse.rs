@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use redlatch_core::settings::WAIT as DEFAULT_WAIT;
+use redlatch_core::internal::settings::WAIT as DEFAULT_WAIT;
 use redlatch_simulator::internal::{CaseResult, parse_seed};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 

@@ -28,7 +28,8 @@ use crate::report::{Case, timeline_html};
 use fastrand::Rng;
 use redlatch::{Options, Redlatch};
 use redlatch_core::Op;
-use redlatch_node::{Command, Node as NodeData, Notify, Value, WallMillis};
+use redlatch_node::internal::Command;
+use redlatch_node::{Node as NodeData, Notify, Value, WallMillis};
 use redlatch_simulator::internal::judge::Broken;
 use tokio::time::sleep;
 

@@ -7,7 +7,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use redlatch_node::{Command, Notified, Notify, Value, WallMillis};
+use redlatch_node::internal::Command;
+use redlatch_node::{Notified, Notify, Value, WallMillis};
 use redlatch_simulator::internal::Clock;
 use tokio::sync::mpsc;
 
@@ -258,7 +259,7 @@ fn notify_waiter(
 ) -> Notified {
     // Convert the nonce to hex by way of a token, whose hex form begins with the nonce.
     // `reservation` only builds that token; it does not reserve anything.
-    let hex = redlatch_node::reservation(nonce).to_hex();
+    let hex = redlatch_node::internal::reservation(nonce).to_hex();
     let channel = [b"redlatch:notify:", &hex[..CHANNEL_DIGITS]].concat();
     let payload = Value::Bytes(hex[..NONCE_DIGITS].to_vec());
     let message = Value::encode_push("message", &channel, &payload);

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use redis::IntoConnectionInfo;
-use redlatch_core::wire::{MARKER, QUARANTINE};
+use redlatch_core::internal::wire::{MARKER, QUARANTINE};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};

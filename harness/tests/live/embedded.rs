@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use redlatch::{Builder, Error, Options, Redlatch, Vote};
-use redlatch_core::{Op, Waiting};
+use redlatch_core::Op;
+use redlatch_core::internal::Waiting;
 use redlatch_harness::embedded::{Behaviour, Cluster, State};
 use redlatch_harness::plan::Keep;
-use redlatch_node::Command;
+use redlatch_node::internal::Command;
 
 /// The timeout of every wait in these tests. Only a hang takes this long.
 const PATIENCE: Duration = Duration::from_secs(60);

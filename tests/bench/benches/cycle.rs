@@ -8,10 +8,9 @@
 use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use redlatch_core::internal::Lock;
 use redlatch_core::wire::{Answer, Dialect, Form, Keys, Value, Wire};
-use redlatch_core::{
-    Command, Config, Event, Instant, Lock, Op, Proposal, Quorum, Released, Reply, Ttl,
-};
+use redlatch_core::{Command, Config, Event, Instant, Op, Proposal, Quorum, Released, Reply, Ttl};
 
 const NODES: [usize; 4] = [1, 3, 5, 16];
 const MILLI: u64 = 1_000_000;

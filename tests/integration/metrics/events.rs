@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redlatch::metrics::{ALL, Kind};
 use redlatch::{Error, Loss, Options, Redlatch, Vote};
-use redlatch_core::wire::{ACQUIRE, EXTEND};
+use redlatch_core::internal::wire::{ACQUIRE, EXTEND};
 use redlatch_tests::{Cluster, Fault, Owner, Then, eventually, in_virtual_time, unique_resource};
 
 use crate::Recorder;

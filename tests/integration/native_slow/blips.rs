@@ -10,7 +10,8 @@ use futures_util::future::{join, join_all};
 use redis::aio::ConnectionManager;
 use redlatch::{Credentials, Error, Options, Redlatch};
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
-use redlatch_core::wire::{ACQUIRE, EXTEND, MARK, RELEASE, Script};
+use redlatch_core::internal::wire::{ACQUIRE, EXTEND, MARK, RELEASE};
+use redlatch_core::wire::Script;
 use redlatch_core::{Config, Event, Instant, Released, Renewal, Retry, Ttl};
 use redlatch_tests::{
     Command, Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then, client_builder,

@@ -9,7 +9,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use redlatch::{Builder, Error, Options, Redlatch};
-use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE, Script};
+use redlatch_core::internal::wire::{ACQUIRE, EXTEND, RELEASE};
+use redlatch_core::wire::Script;
 use redlatch_tests::{
     Cluster, Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then, client_builder,
     eventually, in_virtual_time, new_client, timers_started, unique_resource,

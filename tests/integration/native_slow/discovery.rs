@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use redis::Value;
 use redlatch::{Credentials, Error, InvalidInput, Redlatch};
-use redlatch_core::wire::ACQUIRE;
+use redlatch_core::internal::wire::ACQUIRE;
 use redlatch_tests::{
     Cluster, Owner, RedisServer, RedisServerBuilder, Sentinels, client_builder, connect,
     eventually, new_client, redis_cluster,

@@ -12,12 +12,13 @@ use std::time::{Duration, SystemTime};
 
 use fastrand::Rng;
 use redis::{Connection, ConnectionLike, PubSub};
-use redlatch_core::wire::batch::Kind;
-use redlatch_core::wire::{
-    BATCH, Compare, Dialect, Form, Keys, MARKER, Wire, WireError, all_scripts, encode_declare_fresh,
-};
-use redlatch_core::{Fence, Op, Pattern, Proposal, QueuePosition, Token, Ttl, Waiting};
-use redlatch_node::{Command, Node, Notified, Notify, Value};
+use redlatch_core::internal::Waiting;
+use redlatch_core::internal::wire::batch::Kind;
+use redlatch_core::internal::wire::{BATCH, MARKER, encode_declare_fresh};
+use redlatch_core::wire::{Compare, Dialect, Form, Keys, Wire, WireError, all_scripts};
+use redlatch_core::{Fence, Op, Pattern, Proposal, QueuePosition, Token, Ttl};
+use redlatch_node::internal::Command;
+use redlatch_node::{Node, Notified, Notify, Value};
 use redlatch_tests::{PATIENCE, RedisServer};
 
 /// The number of replies to compare on each server.
@@ -362,7 +363,9 @@ fn run_sequence(
                 let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
                 let reply = execute(&mut node, now, &args, &mut |nonce| {
                     if nonce[0] == SUBSCRIBED {
-                        notified.push(redlatch_node::reservation(nonce).to_hex()[..32].to_vec());
+                        notified.push(
+                            redlatch_node::internal::reservation(nonce).to_hex()[..32].to_vec(),
+                        );
                     } else if Some(nonce[0]) != listener {
                         return Notified::NoListener;
                     }

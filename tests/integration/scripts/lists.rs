@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redlatch_core::lists::{Comparison, Registration, Schedule};
+use redlatch_core::internal::lists::{Comparison, Registration, Schedule};
 use redlatch_core::{Instant, Quorum};
 use redlatch_tests::RedisServer;
 

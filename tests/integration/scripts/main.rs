@@ -11,9 +11,8 @@ mod shared;
 mod texts;
 
 use redis::{Connection, ConnectionLike, ErrorKind, RedisResult, ServerErrorKind};
-use redlatch_core::wire::{
-    Answer, Dialect, Form, Keys, KeysError, MARKER, QUARANTINE, Value, Wire, encode_declare_fresh,
-};
+use redlatch_core::internal::wire::{MARKER, QUARANTINE, encode_declare_fresh};
+use redlatch_core::wire::{Answer, Dialect, Form, Keys, KeysError, Value, Wire};
 use redlatch_core::{Fence, Op, Proposal, Reply, Token, Ttl};
 use redlatch_tests::{Owner, RedisServer};
 use std::time::Duration;

@@ -8,7 +8,7 @@ mod plan;
 
 use std::env;
 
-use redlatch_core::load::fixed_window;
+use redlatch_core::internal::load::fixed_window;
 
 use self::map::Map;
 pub(crate) use self::network::*;

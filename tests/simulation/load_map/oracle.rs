@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
-use redlatch_core::load::MAX_ATTEMPTS_IN_FLIGHT;
+use redlatch_core::internal::load::MAX_ATTEMPTS_IN_FLIGHT;
 
 use super::delays::{Delays, Wave};
 use super::network::{Link, Network};

@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use redlatch_core::address::{Address, Form, Target};
+use redlatch_core::internal::address::{Address, Form, Target};
 
 use super::{NODES_VARIABLE, non_empty_env};
 use crate::exit::Failure;

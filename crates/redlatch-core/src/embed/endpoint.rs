@@ -14,13 +14,14 @@ use core::time::Duration;
 use self::admission::{Admission, Call};
 use super::error::{Error, Failure};
 use super::ids::{LockId, RequestId};
-use super::lease::LeaseText;
 use super::node::Node;
 use super::requests::Requests;
 use super::streams::Streams;
+use crate::clock::NodeClock;
+use crate::lease_text::LeaseText;
 use crate::wire::{Dialect, Keys, Wire, fingerprint};
 use crate::{
-    Cause, Config, Event, Instant, Lease, Loss, NodeClock, NodeList, NodeSet, Quorum, Session, Ttl,
+    Cause, Config, Event, Instant, Lease, Loss, NodeList, NodeSet, Quorum, Session, Ttl,
     WrongPhase, settings,
 };
 
@@ -375,8 +376,9 @@ impl Endpoint {
         random: [u8; 16],
         unix_time: Duration,
     ) -> Result<LockId, Error> {
-        let text = LeaseText::parse(text)?;
-        let (resource, config, lease) = text.adopt(config, now, unix_time)?;
+        let text = LeaseText::parse(text).map_err(Error::invalid)?;
+        let (resource, config, lease) =
+            text.adopt(config, now, unix_time).map_err(Error::invalid)?;
         let session = Session::adopt_on(config, now, &self.list, &lease, text.probation);
         let lock = self.insert(&resource, session, random)?;
         self.input(now, lock, Session::handle_timeout);

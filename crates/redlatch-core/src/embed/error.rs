@@ -11,7 +11,7 @@ use crate::inspection::{
 };
 use crate::load::{OVERLOADED, Scope};
 use crate::recipes::is_suspension;
-use crate::wire::Diagnosis;
+use crate::wire::diagnosis::Diagnosis;
 use crate::{Cause, Response, Session};
 
 pub(super) const NO_REPLY: &str = "no answer in time";

@@ -13,19 +13,14 @@
 mod endpoint;
 mod error;
 mod ids;
-mod lease;
 mod local_queues;
-#[doc(hidden)]
-pub mod node;
+#[expect(missing_docs, reason = "internal")]
+pub(crate) mod node;
 mod requests;
-#[doc(hidden)]
-pub mod resp;
 mod streams;
 
 pub use self::endpoint::Endpoint;
 pub use self::error::Error;
 pub use self::ids::{ConnectionId, LockId, RequestId};
-#[doc(hidden)]
-pub use self::lease::LeaseText;
 pub use self::requests::Request;
 pub use self::streams::Action;

@@ -5,9 +5,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::resp;
 use crate::address::{Address, Error, Form, Login, Target, Url, decode};
 use crate::connecting::TwoDatabases;
+use crate::resp;
 use crate::wire::ScriptCall;
 
 /// One TCP server of a Worker.

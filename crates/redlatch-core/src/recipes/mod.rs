@@ -9,7 +9,7 @@ pub mod revoke;
 pub mod semaphore;
 
 use crate::settings::Refusal;
-use crate::wire::Diagnosis;
+use crate::wire::diagnosis::Diagnosis;
 
 /// The error message for making a permit or a job's lock shared, which would let every client in.
 pub const NOT_SHARED: Refusal = "a permit, or a job that runs once, cannot be shared";

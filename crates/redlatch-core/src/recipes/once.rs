@@ -350,7 +350,6 @@ impl Contest {
     }
 
     /// Adds `requests` to the budget of a contest over HTTP.
-    #[doc(hidden)]
     #[must_use]
     pub const fn with_extra_requests(mut self, requests: u32) -> Self {
         self.spare_requests = self.spare_requests.saturating_add(requests);
@@ -437,7 +436,6 @@ impl Contest {
     }
 
     /// Returns the timeout of a [`Step::Look`] that is sent `now`.
-    #[doc(hidden)]
     #[must_use]
     pub fn read_timeout(&self, now: Instant) -> Duration {
         let is_ending = self.outage_until.nanos_since(now) <= nanos(ASK_TIMEOUT);

@@ -135,7 +135,6 @@ impl Search {
     }
 
     /// Adds `requests` to the default request budget of a search over HTTP.
-    #[doc(hidden)]
     #[must_use]
     pub const fn with_extra_requests(mut self, requests: Option<u32>) -> Self {
         if let Some(requests) = requests {
@@ -146,7 +145,6 @@ impl Search {
 
     /// Returns `true` if the search has stopped polling early because its default request budget
     /// was spent. This is checked once, when the pause before the last read begins.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_spent_budget(&self) -> bool {
         self.waiting.is_spent()
@@ -160,7 +158,6 @@ impl Search {
     }
 
     /// Returns the default timeout of the current [`Step::Read`].
-    #[doc(hidden)]
     #[must_use]
     pub const fn read_timeout(&self) -> Duration {
         if self.ends_in_outage() { LAST_READ_TIMEOUT } else { ASK_TIMEOUT }

@@ -3,7 +3,6 @@
 use super::script::{REQUIRED_SCRIPTS, Script};
 
 /// Clients put this text before a node's error after [`ScriptFailure::Missing`].
-#[doc(hidden)]
 pub const MISSING_SCRIPT: &str = "has no scripts of this version (run `redlatch load-scripts`)";
 
 /// Tracks whether one command calls its script by SHA (`EVALSHA`) or sends its source (`EVAL`). If
@@ -14,11 +13,12 @@ pub const MISSING_SCRIPT: &str = "has no scripts of this version (run `redlatch 
 /// has worked, begin the next commands for that node with [`remembered`](Self::remembered).
 ///
 /// ```
-/// use redlatch_core::wire::{RELEASE, ScriptCall, ScriptFailure};
+/// use redlatch_core::wire::{ScriptCall, ScriptFailure, all_scripts};
 ///
-/// let sha1 = RELEASE.sha1.as_bytes();
+/// let script = all_scripts().next().unwrap();
+/// let sha1 = script.sha1.as_bytes();
 /// let call = ScriptCall::HASH.after(sha1, b"NOSCRIPT No matching script")?;
-/// assert_eq!(call.head(sha1), Some(["EVAL", RELEASE.text]));
+/// assert_eq!(call.head(sha1), Some(["EVAL", script.text]));
 ///
 /// // This user may not send scripts, so an operator has to load them.
 /// let failure = call.after(sha1, b"NOPERM no permissions to run the 'eval' command");
@@ -100,16 +100,18 @@ impl ScriptCall {
             Try::Text | Try::TextAfterRefusal => Self::TEXT,
         }
     }
+}
 
+/// For Redlatch's own drivers.
+#[doc(hidden)]
+impl ScriptCall {
     /// Returns the call as a number, for an atomic or another language.
-    #[doc(hidden)]
     #[must_use]
     pub const fn to_bits(self) -> u16 {
         self.0 as u16
     }
 
     /// Returns the call that [`to_bits`](Self::to_bits) stands for.
-    #[doc(hidden)]
     #[must_use]
     pub fn from_bits(bits: u16) -> Self {
         let others = [Try::Text, Try::TextAfterMiss, Try::TextAfterRefusal, Try::HashAfterRefusal];

@@ -80,7 +80,7 @@ impl fmt::Debug for Value<'_> {
 /// A decoded Redis value: either a reply for the lock, or notice that the script is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The reply to hand to the [`Lock`](crate::Lock).
+    /// The reply to hand to the [`Session`](crate::Session).
     Reply(Reply),
     /// The node does not have the script: send the same command again in [`Form::Text`]. The
     /// command did not run, and keeps its original send time.
@@ -234,7 +234,7 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
 /// Returns the node's wall-clock time from its reply to an acquire, in milliseconds since 1970.
 ///
 /// A node reports its time when another client has the lock, or when the proposed fence is far from
-/// that time. See [`NodeClock`](crate::NodeClock). Pass only the reply to an acquire: the reply to
+/// that time. See [`NodeClock`](crate::internal::NodeClock). Pass only the reply to an acquire: the reply to
 /// a poller has another number at that index.
 #[must_use]
 pub fn node_time(reply: &Value<'_>) -> Option<u64> {

@@ -3,7 +3,6 @@
 use super::call::contains;
 
 /// The known cause of an error reply from a node.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Diagnosis {
     /// The password or token is missing or wrong.
@@ -259,7 +258,6 @@ pub fn is_passing(error: &[u8]) -> bool {
 
 /// Error codes after which the client should reconnect to the same address, as it does after a
 /// replica's errors. A new connection may reach the new primary, and it authenticates again.
-#[doc(hidden)]
 pub const STALE_CONNECTION: &[&str] = &["MOVED", "REDIRECT", "CLUSTERDOWN", "NOREPLICAS", "NOAUTH"];
 
 /// Returns `true` if `words` occur in `error`, and not inside longer words.

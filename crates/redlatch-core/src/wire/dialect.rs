@@ -52,8 +52,7 @@ impl Dialect {
 /// and the write are always one atomic step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compare {
-    /// By the scripts [`EXTEND`](super::EXTEND) and [`RELEASE`](super::RELEASE); works on every
-    /// server that allows scripts.
+    /// By a script; works on every server that allows scripts.
     Script,
     /// `SET … IFEQ` and `DELEX … IFEQ`, of Redis 8.4 and Valkey 9.2 on.
     Delex,

@@ -1,11 +1,12 @@
 //! Turns an operation into the arguments of a Redis command.
 
 use super::args::{self, Args, Writer};
-use super::{
-    ACQUIRE, ACQUIRE_SEVERAL, Answer, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL,
-    INSPECT, INSPECT_SEVERAL, Keys, MARK, MARKER, PEEK, QUARANTINE, RELEASE, RELEASE_SEVERAL,
-    REPLACE, SEAL, SEAL_SEVERAL, SHARED, Value, WireError,
+use super::keys::{MARKER, QUARANTINE};
+use super::script::{
+    ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
+    MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, SEAL, SEAL_SEVERAL, SHARED,
 };
+use super::{Answer, Compare, Dialect, Keys, Value, WireError};
 use crate::command::Op;
 use crate::inspection::Sighting;
 use crate::lease::{Token, Ttl};
@@ -59,7 +60,7 @@ impl<'a> Wire<'a> {
     }
 
     /// Returns `true` if waiters for this lock can queue on the nodes (R18). Otherwise a
-    /// [position](crate::Lock::set_queue_position) is useless, and a release is encoded without it.
+    /// [position](crate::Session::set_queue_position) is useless, and a release is encoded without it.
     ///
     /// Three kinds of lock cannot queue:
     ///
@@ -293,6 +294,16 @@ impl<'a> Wire<'a> {
         }
     }
 
+    /// As [`Dialect::decode`].
+    #[must_use]
+    pub fn decode(&self, op: &Op, value: &Value<'_>) -> Answer {
+        self.dialect.decode(op, value)
+    }
+}
+
+/// For Redlatch's own drivers.
+#[doc(hidden)]
+impl<'a> Wire<'a> {
     /// Encodes an [`Op::Replace`] for a server without scripts. `SET … IFEQ` matches no pattern, so
     /// the driver first reads the key, and passes the reply as `seen`. Returns `None` if there is
     /// nothing to replace. Any reply but nil means that the node has replaced the key.
@@ -328,18 +339,11 @@ impl<'a> Wire<'a> {
         args.map(Some)
     }
 
-    /// As [`Dialect::decode`].
-    #[must_use]
-    pub fn decode(&self, op: &Op, value: &Value<'_>) -> Answer {
-        self.dialect.decode(op, value)
-    }
-
     /// Encodes a query for who holds the lock. In the plain dialect it is `PTTL`, except with
     /// [`Compare::Script`]: scripts are allowed there, so the reply can include the token.
     ///
     /// The reply includes the fence only if `wants_fence` is set, so unfenced users need no ACL
     /// permission for the fence key.
-    #[doc(hidden)]
     pub fn encode_look<'b>(
         &self,
         wants_fence: bool,

@@ -5,6 +5,13 @@ use core::time::Duration;
 
 use crate::names::{FENCE, OWN_PREFIX};
 
+/// The key in which the restart guard stores the node's last known `run_id`. The application's
+/// name, if any, is appended after a colon.
+pub const MARKER: &[u8] = b"redlatch:run_id";
+/// The key that keeps a node with a restart guard from voting while the key exists. The
+/// application's name, if any, is appended after a colon.
+pub const QUARANTINE: &[u8] = b"redlatch:quarantine";
+
 /// How long a node keeps a client's name, which shows operators who holds a lock.
 pub const CLIENT_NAME_RETENTION: Duration = Duration::from_hours(24);
 
@@ -143,7 +150,6 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the Redis Cluster slot of `key`.
-#[doc(hidden)]
 #[must_use]
 pub fn slot(key: &[u8]) -> u16 {
     crc16(hash_tag(key).unwrap_or(key)) % 16_384

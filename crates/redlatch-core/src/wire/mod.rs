@@ -41,38 +41,26 @@
 
 mod args;
 mod assemble;
-#[doc(hidden)]
-pub mod batch;
-mod call;
-mod decode;
-mod diagnosis;
+pub(crate) mod batch;
+pub(crate) mod call;
+pub(crate) mod decode;
+#[expect(missing_docs, reason = "internal")]
+pub(crate) mod diagnosis;
 mod dialect;
-mod encode;
+pub(crate) mod encode;
 mod error;
-mod keys;
-mod script;
+pub(crate) mod keys;
+pub(crate) mod script;
 
 pub use args::Args;
-pub(crate) use call::contains;
-pub use call::{MISSING_SCRIPT, ScriptCall, ScriptFailure};
-pub use decode::{Answer, KeyState, Value, node_time};
-pub use diagnosis::{Diagnosis, STALE_CONNECTION, is_denied, is_passing};
+pub use call::{ScriptCall, ScriptFailure};
+pub use decode::{Answer, Value};
+pub use diagnosis::{is_denied, is_passing};
 pub use dialect::{Compare, Dialect};
-pub use encode::{Form, Wire, encode_declare_fresh};
+pub use encode::{Form, Wire};
 pub use error::WireError;
-pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError, slot};
-pub use script::{
-    ACQUIRE, ACQUIRE_SEVERAL, BATCH, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT,
-    INSPECT_SEVERAL, LISTS, MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, REQUIRED_SCRIPTS, SEAL,
-    SEAL_SEVERAL, SHARED, Script, all_scripts,
-};
-
-/// The key in which the restart guard stores the node's last known `run_id`. The application's
-/// name, if any, is appended after a colon.
-pub const MARKER: &[u8] = b"redlatch:run_id";
-/// The key that keeps a node with a restart guard from voting while the key exists. The
-/// application's name, if any, is appended after a colon.
-pub const QUARANTINE: &[u8] = b"redlatch:quarantine";
+pub use keys::{Keys, KeysError};
+pub use script::{Script, all_scripts};
 
 /// The version of the format of keys, channels and tokens, which `docs/format.md` describes.
 pub const FORMAT: u32 = 1;

@@ -84,15 +84,12 @@ pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a70
 pub const SHARED: Script = script!("shared.lua", "7435cd2146dd03e5af9b9a4d47fd44aa883382a8");
 
 /// Replaces the value of a lock's key, to revoke the lock.
-#[doc(hidden)]
 pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af54eba3fea670");
 
 /// Marks a job as done, and keeps that mark for a given time.
-#[doc(hidden)]
 pub const MARK: Script = script!("mark.lua", "9c731ed56b86abcd674466c0bfb23c59a547de6b");
 
 /// [`RELEASE`], [`EXTEND`] and the usual cases of [`ACQUIRE`], for several locks at once.
-#[doc(hidden)]
 pub const BATCH: Script = script!("batch.lua", "c0292428917f0efa53a68e3b6b3f34608ce00025");
 
 /// Exempts a new node from quarantine (R16). Has no effect if the restart guard has seen the node
@@ -105,7 +102,6 @@ pub const LISTS: Script = script!("lists.lua", "18237212ffa2538435fe82e5a592f229
 
 /// The scripts that clients need, with their names. [`BATCH`] is optional, so it stays out of this
 /// table, and out of the bundles of edge workers.
-#[doc(hidden)]
 pub static REQUIRED_SCRIPTS: &[(&str, Script)] = &[
     ("acquire", ACQUIRE),
     ("seal", SEAL),

@@ -4,9 +4,10 @@ use core::fmt;
 use core::hash::{Hash, Hasher};
 use std::hash::DefaultHasher;
 
+use redlatch_core::internal::Lock;
 use redlatch_core::{
-    Command, CommandId, Event, Fence, Instant, Lease, Lock, MAX_NODES, NodeId, NodeSet, Op,
-    Proposal, QueuePosition, Reply, Token, WrongPhase,
+    Command, CommandId, Event, Fence, Instant, Lease, MAX_NODES, NodeId, NodeSet, Op, Proposal,
+    QueuePosition, Reply, Token, WrongPhase,
 };
 
 use crate::oracle::{Check, Handed, Oracle, ensure, latest, undoes};

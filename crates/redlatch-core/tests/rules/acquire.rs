@@ -1,7 +1,8 @@
 //! One attempt: promises, votes, and the decision.
 
+use redlatch_core::internal::Lock;
 use redlatch_core::{
-    Cause, Command, Drift, Event, Lock, Loss, NodeId, Op, Proposal, Reply, Retry, Tally,
+    Cause, Command, Drift, Event, Loss, NodeId, Op, Proposal, Reply, Retry, Tally,
 };
 
 use crate::support::*;

@@ -1,7 +1,8 @@
 //! A lock that is held: promises, extension, renewal, loss, and adoption.
 
+use redlatch_core::internal::Lock;
 use redlatch_core::{
-    Command, Config, Event, Instant, Lease, Lock, Loss, Op, Quorum, Released, Renewal, Tally, Ttl,
+    Command, Config, Event, Instant, Lease, Loss, Op, Quorum, Released, Renewal, Tally, Ttl,
     WrongPhase,
 };
 

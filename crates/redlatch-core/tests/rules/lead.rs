@@ -1,7 +1,7 @@
 //! Leader election: the failures after which a candidate stops trying to become the leader.
 
-use redlatch_core::recipes::lead::Candidacy;
-use redlatch_core::recipes::{Failure, is_suspension};
+use redlatch_core::internal::recipes::lead::Candidacy;
+use redlatch_core::internal::recipes::{Failure, is_suspension};
 
 /// Gives a candidate up to 100 failures, cycling through `failures`. Returns how many times the
 /// candidate pauses and retries before it stops for good.
@@ -27,6 +27,6 @@ fn only_what_can_never_work_ends_a_candidacy() {
 #[test]
 fn a_quota_and_missing_scripts_are_no_reason_to_end() {
     assert!(is_suspension(b"ERR max daily request limit exceeded. Limit: 10000"));
-    assert!(is_suspension(redlatch_core::wire::MISSING_SCRIPT.as_bytes()));
+    assert!(is_suspension(redlatch_core::internal::wire::MISSING_SCRIPT.as_bytes()));
     assert!(!is_suspension(b"WRONGPASS invalid username-password pair"));
 }

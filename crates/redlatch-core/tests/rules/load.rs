@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlatch_core::Instant;
-use redlatch_core::load::{Link, Policy, Sample};
+use redlatch_core::internal::load::{Link, Policy, Sample};
 
 fn at(ms: u64) -> Instant {
     Instant::ZERO.saturating_add(Duration::from_millis(ms))

@@ -3,8 +3,9 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use redlatch_core::internal::Waiting;
 use redlatch_core::{
-    Command, Hints, NodeList, Op, Proposal, QueuePosition, Retry, Session, Standing, Waiting,
+    Command, Hints, NodeList, Op, Proposal, QueuePosition, Retry, Session, Standing,
 };
 
 use crate::support::*;

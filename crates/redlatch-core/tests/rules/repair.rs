@@ -1,7 +1,8 @@
 //! The repair of nodes that have lost a held lock's key, and their probation (R22).
 
-use redlatch_core::recipes::mark::{MarkEnd, Marking};
-use redlatch_core::{Command, Config, Event, Lock, Loss, NodeList, Op, Renewal, Reply};
+use redlatch_core::internal::Lock;
+use redlatch_core::internal::recipes::mark::{MarkEnd, Marking};
+use redlatch_core::{Command, Config, Event, Loss, NodeList, Op, Renewal, Reply};
 
 use crate::support::{
     NO, Rig, UNKNOWN, YES, config, millis, node, quarantined, set, targets, token,

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use redlatch_core::{Cause, Event, Lock, Op, Reply, Retry};
+use redlatch_core::internal::Lock;
+use redlatch_core::{Cause, Event, Op, Reply, Retry};
 
 use crate::support::*;
 

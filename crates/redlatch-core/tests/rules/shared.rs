@@ -1,7 +1,9 @@
 //! R19: a token shows whether it belongs to a reader.
 
-use redlatch_core::wire::{ACQUIRE, Compare, Dialect, Form, Keys, SHARED, Wire, WireError};
-use redlatch_core::{Config, Instant, Lock, Op, Quorum, Token, Ttl};
+use redlatch_core::internal::Lock;
+use redlatch_core::internal::wire::{ACQUIRE, SHARED};
+use redlatch_core::wire::{Compare, Dialect, Form, Keys, Wire, WireError};
+use redlatch_core::{Config, Instant, Op, Quorum, Token, Ttl};
 
 fn first_op(change: fn(Config) -> Config) -> Op {
     let (quorum, ttl) = (Quorum::of(1).expect("a node"), Ttl::LIMIT);

@@ -11,9 +11,10 @@ use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use redlatch_core::internal::Lock;
 use redlatch_core::{
-    Cause, Command, Config, Event, Fence, Instant, Lease, Lock, Loss, NodeId, NodeSet, Op,
-    Proposal, Quorum, Reply, Retry, Tally, Token, Ttl, WrongPhase,
+    Cause, Command, Config, Event, Fence, Instant, Lease, Loss, NodeId, NodeSet, Op, Proposal,
+    Quorum, Reply, Retry, Tally, Token, Ttl, WrongPhase,
 };
 
 /// The ttl of [`config`], in ms.

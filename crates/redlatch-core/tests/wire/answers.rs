@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use redlatch_core::wire::{Answer, Compare, Dialect, KeyState, Keys, Value, Wire, node_time};
+use redlatch_core::internal::wire::{KeyState, node_time};
+use redlatch_core::wire::{Answer, Compare, Dialect, Keys, Value, Wire};
 use redlatch_core::{Fence, Op, Reply};
 
 use crate::{COMPARES, GUARDED, OPS, acquire, acquire_fenced, extend, release, seal};

@@ -1,12 +1,15 @@
 //! Encoding an operation as a list of byte strings.
 
+use redlatch_core::internal::wire::{
+    ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
+    MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, SEAL, SEAL_SEVERAL, encode_declare_fresh,
+};
+use redlatch_core::internal::{Lock, Waiting};
 use redlatch_core::wire::{
-    ACQUIRE, ACQUIRE_SEVERAL, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL, Form,
-    INSPECT, INSPECT_SEVERAL, Keys, MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, SEAL,
-    SEAL_SEVERAL, Script, Value, Wire, WireError, all_scripts, encode_declare_fresh,
+    Compare, Dialect, Form, Keys, Script, Value, Wire, WireError, all_scripts,
 };
 use redlatch_core::{
-    Config, Fence, Instant, Lock, Op, Pattern, Proposal, QueuePosition, Quorum, Token, Ttl, Waiting,
+    Config, Fence, Instant, Op, Pattern, Proposal, QueuePosition, Quorum, Token, Ttl,
 };
 
 use crate::{
@@ -96,7 +99,7 @@ fn has_fixed_keys(script: &Script) -> bool {
 
 #[test]
 fn scripts_for_one_key_name_it_literally() {
-    let one = [ACQUIRE, SEAL, EXTEND, RELEASE, INSPECT, redlatch_core::wire::SHARED];
+    let one = [ACQUIRE, SEAL, EXTEND, RELEASE, INSPECT, redlatch_core::internal::wire::SHARED];
     let several = [ACQUIRE_SEVERAL, SEAL_SEVERAL, EXTEND_SEVERAL, RELEASE_SEVERAL, INSPECT_SEVERAL];
     assert!(one.iter().all(has_fixed_keys));
     assert!(!several.iter().any(has_fixed_keys), "they cannot");

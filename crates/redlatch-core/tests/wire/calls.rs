@@ -1,6 +1,7 @@
 //! The fallback for calling a script on a node that lacks it, or whose ACL forbids sending it.
 
-use redlatch_core::wire::{RELEASE, Script, ScriptCall, ScriptFailure};
+use redlatch_core::internal::wire::RELEASE;
+use redlatch_core::wire::{Script, ScriptCall, ScriptFailure};
 
 const NO_SCRIPT: &[u8] = b"NOSCRIPT No matching script. Please use EVAL.";
 const FORBIDDEN: &[u8] = b"NOPERM this user has no permissions to run the command";

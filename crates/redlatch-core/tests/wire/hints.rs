@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use redlatch_core::lists::same_server;
+use redlatch_core::internal::lists::same_server;
 use redlatch_core::wire::{Answer, Compare, Dialect, Value};
 use redlatch_core::{Op, Reply, Standing};
 

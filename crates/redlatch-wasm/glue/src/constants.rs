@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use redlatch_core::recipes::{self, lead, mark, once, revoke, semaphore};
-use redlatch_core::wire::{self, Script, ScriptCall, batch};
-use redlatch_core::{
-    Drift, MAX_NODES, Retry, Ttl, connecting, inspection, lists, load, names, settings,
-};
+use redlatch_core::internal::recipes::{self, lead, mark, once, revoke, semaphore};
+use redlatch_core::internal::wire::{self, batch};
+use redlatch_core::internal::{connecting, inspection, lists, load, names, settings};
+use redlatch_core::wire::{Script, ScriptCall};
+use redlatch_core::{MAX_NODES, Retry, Ttl};
 
 #[path = "../../src/npm/constants.rs"]
 mod module;
@@ -31,7 +31,7 @@ pub(crate) fn source() -> String {
         names: CLIENT_KEY DONE_MARK NOTIFY_CHANNEL PERMIT_COUNT PERMIT_SEPARATOR
             QUEUE READER_DIGIT READERS_MARK REVOKED_MARK RUN_SEPARATOR SETTINGS_KEY TOKEN_DIGITS;
         settings: ABOVE_GUARD ASK_TIMEOUT HELD_LONG LATE_TIMER MAX_COMPUTATION MAX_REQUESTS
-            REPLICA_PAUSE WAIT;
+            DRIFT_PPM MIN_MARGIN REPLICA_PAUSE WAIT;
         load: ASSUMED_TRIP FRESH MAX_ADMISSION MAX_BACKLOG MAX_BODY_KIB MAX_FULL_REQUESTS MAX_INVOCATIONS
             MAX_OPEN_REQUESTS MAX_PIPELINE MAX_PIPELINE_KIB NO_PIPELINE_STATUSES OVERLOADED
             PIPELINE_PAUSE SWEEP_INTERVAL WAITING_TRIPS;
@@ -52,13 +52,10 @@ pub(crate) fn source() -> String {
             STALE_CONNECTION;
         batch: MAX_CHECK_PAUSE MAX_LEN MIN_CHECK_PAUSE MIN_LEN REFUSALS SHARD_SAMPLES;
     };
-    let (drift_ppm, min_margin) = Drift::DEFAULT.parts();
     let renamed = [
         ("END_OF_TEXT", module::END_OF_TEXT.to_string()),
         ("BY_HASH", ScriptCall::HASH.to_bits().literal()),
         ("BY_TEXT", ScriptCall::TEXT.to_bits().literal()),
-        ("DRIFT_PPM", drift_ppm.literal()),
-        ("MIN_MARGIN", min_margin.literal()),
         ("MAX_RETRY_DELAY", Retry::MAX_DELAY.literal()),
         ("MAX_TTL", Ttl::LIMIT.as_duration().literal()),
         ("FENCE_RETENTION", wire::Dialect::FENCE_RETENTION.literal()),

@@ -7,8 +7,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use redlatch_core::settings::LATE_TIMER;
-use redlatch_core::{Config, Lease, Loss, Session, Token, Ttl, settings};
+use redlatch_core::internal::settings::{self, LATE_TIMER};
+use redlatch_core::{Config, Lease, Loss, Session, Token, Ttl};
 use redlatch_types::{Error, Resources};
 
 use super::host::Host;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use redlatch_core::embed::LeaseText;
-use redlatch_core::settings::MAX_REQUESTS;
+use redlatch_core::internal::LeaseText;
+use redlatch_core::internal::settings::MAX_REQUESTS;
 use redlatch_core::{Loss, Session};
 use redlatch_types::{Error, Options, Resources};
 

@@ -1,4 +1,4 @@
-//! Registers the client's node list, as described in [`redlatch_core::lists`]. Detects a server
+//! Registers the client's node list, as described in [`redlatch_core::internal::lists`]. Detects a server
 //! that is listed twice.
 
 use std::rc::Rc;
@@ -7,10 +7,12 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use redlatch_core::lists::{self, Comparison, Registration};
-use redlatch_core::wire::{Dialect, LISTS};
+use redlatch_core::internal::lists::{self, Comparison, Registration};
+use redlatch_core::internal::wire::LISTS;
+use redlatch_core::wire::Dialect;
 use redlatch_core::{NodeId, OtherList};
-use redlatch_types::{Error, InvalidInput, settings_key};
+use redlatch_types::internal::settings_key;
+use redlatch_types::{Error, InvalidInput};
 
 use super::Inner;
 use super::peer::Peer;

@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlatch_core::wire::{MISSING_SCRIPT, ScriptCall, ScriptFailure};
+use redlatch_core::internal::wire::MISSING_SCRIPT;
+use redlatch_core::wire::{ScriptCall, ScriptFailure};
 
 use crate::nodes::{AnyNode, Node, NodeError, Purpose, Value};
 

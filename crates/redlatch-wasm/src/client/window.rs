@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use redlatch_core::Instant;
-use redlatch_core::load::{self, Lane, Policy, SWEEP_INTERVAL, Ticket, Wanted};
+use redlatch_core::internal::load::{self, Lane, Policy, SWEEP_INTERVAL, Ticket, Wanted};
 use redlatch_types::{Resources, Votes};
 
 use super::runtime::Runtime;

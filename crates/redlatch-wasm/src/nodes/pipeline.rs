@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_channel::oneshot;
 use futures_util::future::LocalBoxFuture;
 use js_sys::Array;
-use redlatch_core::load::{
+use redlatch_core::internal::load::{
     ASSUMED_TRIP, MAX_FULL_REQUESTS, MAX_OPEN_REQUESTS, MAX_PIPELINE, WAITING_TRIPS,
 };
 use redlatch_types::Vote;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use js_sys::{Array, JSON, JsString};
-use redlatch_core::load::{NO_PIPELINE_STATUSES, PIPELINE_PAUSE};
-use redlatch_core::recipes::QUOTA_WORDS;
+use redlatch_core::internal::load::{NO_PIPELINE_STATUSES, PIPELINE_PAUSE};
+use redlatch_core::internal::recipes::QUOTA_WORDS;
 use redlatch_core::wire::ScriptCall;
 use redlatch_types::{Error, InvalidInput};
 use sha1_smol::Sha1;

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use redlatch_core::inspection::Content;
+use redlatch_core::internal::inspection::Content;
 use redlatch_core::{Cause, Event, Instant, Loss, Released, Response, Session};
 use wasm_bindgen::JsValue;
 

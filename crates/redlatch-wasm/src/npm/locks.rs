@@ -2,7 +2,7 @@
 
 use alloc::rc::Rc;
 
-use redlatch_core::recipes::once;
+use redlatch_core::internal::recipes::once;
 use redlatch_core::wire::{self, Value};
 use redlatch_core::{Execution, Lease, Loss, NodeId, Proposal, Session, Token, Ttl};
 use wasm_bindgen::prelude::*;

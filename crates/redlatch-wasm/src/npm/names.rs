@@ -1,6 +1,7 @@
 //! Enums that the module shares with TypeScript. wasm-bindgen generates their declarations.
 
-use redlatch_core::{Op as Command, Response, Waiting};
+use redlatch_core::internal::Waiting;
+use redlatch_core::{Op as Command, Response};
 use wasm_bindgen::prelude::*;
 
 /// Something that happens to a lock.
@@ -144,7 +145,7 @@ pub enum EventKind {
     Unconfirmed,
 }
 
-/// The next step of `once` (see [`Step`](redlatch_core::recipes::once::Step)), or of a search for a
+/// The next step of `once` (see [`Step`](redlatch_core::internal::recipes::once::Step)), or of a search for a
 /// permit. For a search, `Blocked` means that all permits are taken.
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,7 +185,7 @@ pub enum Shape {
     Ok,
 }
 
-/// An event of a window, for its [`Policy`](redlatch_core::load::Policy).
+/// An event of a window, for its [`Policy`](redlatch_core::internal::load::Policy).
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WindowInput {
@@ -206,7 +207,7 @@ pub enum WindowInput {
     Idle,
 }
 
-/// The queued call that gets a slot, as [`Next`](redlatch_core::load::Next).
+/// The queued call that gets a slot, as [`Next`](redlatch_core::internal::load::Next).
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pick {

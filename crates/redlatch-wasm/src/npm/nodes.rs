@@ -2,11 +2,13 @@
 
 use core::time::Duration;
 
-use redlatch_core::lists::{self, Comparison, Registration};
-use redlatch_core::load::Scope;
-use redlatch_core::recipes::Failure;
-use redlatch_core::wire::{Diagnosis, Dialect, KeyState, LISTS, ScriptCall, ScriptFailure};
-use redlatch_core::{Agreement, MAX_NODES, NodeId, NodeList};
+use redlatch_core::internal::Agreement;
+use redlatch_core::internal::lists::{self, Comparison, Registration};
+use redlatch_core::internal::load::Scope;
+use redlatch_core::internal::recipes::Failure;
+use redlatch_core::internal::wire::{Diagnosis, KeyState, LISTS};
+use redlatch_core::wire::{Dialect, ScriptCall, ScriptFailure};
+use redlatch_core::{MAX_NODES, NodeId, NodeList};
 use wasm_bindgen::prelude::*;
 
 use super::constants::{FREE, SCRIPT_FAILED, SCRIPT_MISSING, UNDECIDED};

@@ -8,14 +8,15 @@ use alloc::vec::Vec;
 use core::iter;
 use core::time::Duration;
 
-use redlatch_core::inspection::{self, Content, Sighting};
-use redlatch_core::recipes::Failure;
-use redlatch_core::recipes::lead::Candidacy;
-use redlatch_core::recipes::mark::Marking;
-use redlatch_core::recipes::once::{self, Contest, Step};
-use redlatch_core::recipes::revoke::{RevocationEnd, Survey};
-use redlatch_core::recipes::semaphore::{self, Search};
-use redlatch_core::wire::{Dialect, KeyState};
+use redlatch_core::internal::inspection::{self, Content, Sighting};
+use redlatch_core::internal::recipes::Failure;
+use redlatch_core::internal::recipes::lead::Candidacy;
+use redlatch_core::internal::recipes::mark::Marking;
+use redlatch_core::internal::recipes::once::{self, Contest, Step};
+use redlatch_core::internal::recipes::revoke::{RevocationEnd, Survey};
+use redlatch_core::internal::recipes::semaphore::{self, Search};
+use redlatch_core::internal::wire::KeyState;
+use redlatch_core::wire::Dialect;
 use redlatch_core::{NodeId, Op, Token, Ttl};
 use wasm_bindgen::prelude::*;
 
@@ -40,7 +41,7 @@ impl Core {
         inspection::is_held(self.0.quorum, with, without, on_probation).map_or(-1, i32::from)
     }
 
-    /// Starts a [`Revocation`](redlatch_core::recipes::revoke::Revocation), replacing any earlier
+    /// Starts a [`Revocation`](redlatch_core::internal::recipes::revoke::Revocation), replacing any earlier
     /// one of this `Core`. Returns the `Content` that may not be revoked, or -1.
     ///
     /// `values` and `left` have each key on all nodes, one key after the other. `left` is `NaN` if

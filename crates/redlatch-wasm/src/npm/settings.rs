@@ -3,8 +3,8 @@
 use core::num::NonZeroU32;
 use core::time::Duration;
 
-use redlatch_core::recipes::once;
-use redlatch_core::settings::{self, Refusal, WAIT};
+use redlatch_core::internal::recipes::once;
+use redlatch_core::internal::settings::{self, Refusal, WAIT};
 use redlatch_core::wire::Dialect;
 use redlatch_core::{Config, Drift, Quorum, Renewal, Retry, Ttl};
 use wasm_bindgen::prelude::*;

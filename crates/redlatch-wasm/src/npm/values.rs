@@ -4,7 +4,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use redlatch_core::load::Link;
+use redlatch_core::internal::load::Link;
 use redlatch_core::wire::Value;
 use redlatch_core::{NodeId, NodeSet};
 

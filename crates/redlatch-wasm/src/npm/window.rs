@@ -2,7 +2,7 @@
 //! by its number. `open_window` and `window_input` return the window's new number of slots.
 
 use redlatch_core::Instant;
-use redlatch_core::load::{self, Lane, Link, Next, Overtaken, Policy, Sample};
+use redlatch_core::internal::load::{self, Lane, Link, Next, Overtaken, Policy, Sample};
 use wasm_bindgen::prelude::*;
 
 use super::host::Core;

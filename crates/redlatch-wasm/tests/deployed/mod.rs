@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
-use redlatch_core::load::MAX_LINGERING;
+use redlatch_core::internal::load::MAX_LINGERING;
 use redlatch_wasm::{Builder, Error, Options, Redlatch, Runtime, Task};
 
 use crate::SECOND;

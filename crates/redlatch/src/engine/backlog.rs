@@ -1,11 +1,11 @@
-//! The calls that are queued in the client for backpressure. [`redlatch_core::load`] has the rules.
+//! The calls that are queued in the client for backpressure. [`redlatch_core::internal::load`] has the rules.
 //!
 //! The queues need no size limit: each entry belongs to a future or a guard that the application
 //! holds.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redlatch_core::load::{Link, Slot, Window};
+use redlatch_core::internal::load::{Link, Slot, Window};
 use redlatch_types::Votes;
 
 use crate::clock;
@@ -105,7 +105,7 @@ impl LocalQueues {
 #[cfg(test)]
 mod tests {
     use redlatch_core::Instant;
-    use redlatch_core::load::{Lane, Wanted};
+    use redlatch_core::internal::load::{Lane, Wanted};
 
     use crate::recorder::{ClientMetrics, LockMetrics};
 

@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use redlatch_core::wire::{
-    Answer, Args, Compare, Dialect, Form, RELEASE, Value, Wire, WireError, node_time,
-};
-use redlatch_core::{CommandId, Hints, NodeClock, Op};
+use redlatch_core::internal::NodeClock;
+use redlatch_core::internal::wire::{RELEASE, node_time};
+use redlatch_core::wire::{Answer, Args, Compare, Dialect, Form, Value, Wire, WireError};
+use redlatch_core::{CommandId, Hints, Op};
 use redlatch_types::Resources;
 
 use crate::clock;

@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use redlatch_core::Instant;
-use redlatch_core::wire::batch;
+use redlatch_core::internal::wire::batch;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 

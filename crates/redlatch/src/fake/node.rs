@@ -5,7 +5,8 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use redis::{Cmd, ErrorKind, RedisError, RedisResult};
 use redlatch_core::NodeId;
-use redlatch_node::{Notified, Notify, Value, WallMillis, reservation};
+use redlatch_node::internal::reservation;
+use redlatch_node::{Notified, Notify, Value, WallMillis};
 
 use super::Cluster;
 use crate::clock;

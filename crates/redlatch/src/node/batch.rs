@@ -1,4 +1,4 @@
-//! Combines the commands that are queued for one write into [batches](redlatch_core::wire::batch).
+//! Combines the commands that are queued for one write into [batches](redlatch_core::internal::wire::batch).
 //!
 //! Batching adds no delay. Commands are queued one by one, and right before a write, the batchable
 //! commands at the end of the queue are rewritten as one script call for each [`route`]. That keeps
@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 
 use redis::Value;
-use redlatch_core::wire::BATCH;
-use redlatch_core::wire::batch::{Kind, MAX_LEN, MIN_LEN, REFUSALS, route};
+use redlatch_core::internal::wire::BATCH;
+use redlatch_core::internal::wire::batch::{Kind, MAX_LEN, MIN_LEN, REFUSALS, route};
 use tokio::sync::oneshot;
 
 use super::Progress;

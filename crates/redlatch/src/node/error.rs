@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use redlatch_core::load::Scope;
-use redlatch_core::wire::Diagnosis;
+use redlatch_core::internal::load::Scope;
+use redlatch_core::internal::wire::Diagnosis;
 use redlatch_types::redact;
 
 /// A human-readable error, without credentials, lock tokens or control characters.

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use redis::ConnectionAddr;
 use redlatch_core::Instant;
-use redlatch_core::connecting::{
+use redlatch_core::internal::connecting::{
     CHECK_NAME, CHECK_NETWORK, CLOSED_HANDSHAKE, OMIT_USER, TRY_TLS, TRY_WITHOUT_TLS, TURNS_TLS_ON,
     USE_SENTINELS,
 };

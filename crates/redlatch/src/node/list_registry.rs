@@ -1,6 +1,6 @@
 //! Stores the client's node list and restart guard on the nodes, and compares them with the
 //! settings of other clients. Also detects a server that is listed twice. See
-//! [`redlatch_core::lists`] for the protocol.
+//! [`redlatch_core::internal::lists`] for the protocol.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,8 +8,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use redlatch_core::lists::{self, Comparison, Conflict, Registration, Schedule};
-use redlatch_core::wire::{Compare, LISTS};
+use redlatch_core::internal::lists::{self, Comparison, Conflict, Registration, Schedule};
+use redlatch_core::internal::wire::LISTS;
+use redlatch_core::wire::Compare;
 use redlatch_core::{NodeId, NodeList, NodeSet, OtherList, Quorum};
 use redlatch_types::InvalidInput;
 use tokio::runtime::Handle;

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use redlatch_core::Instant;
-use redlatch_core::wire::{MISSING_SCRIPT, REQUIRED_SCRIPTS, ScriptCall, ScriptFailure};
+use redlatch_core::internal::wire::{MISSING_SCRIPT, REQUIRED_SCRIPTS};
+use redlatch_core::wire::{ScriptCall, ScriptFailure};
 
 use super::{Connection, Node, NodeError, NodeErrorKind};
 use crate::clock;
@@ -161,7 +162,7 @@ impl Connection {
 
     /// Fails if this user cannot run the script that releases a lock. Writes nothing.
     pub(crate) async fn check_scripts(&self) -> Result<(), NodeError> {
-        let sha1 = redlatch_core::wire::RELEASE.sha1;
+        let sha1 = redlatch_core::internal::wire::RELEASE.sha1;
         let mut call = ScriptAttempt { way: ScriptCall::HASH, refusal: None, has_followed: false };
         let command = without_keys("EVALSHA", sha1);
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use redis::Value;
-use redlatch_core::lists::server_id;
+use redlatch_core::internal::lists::server_id;
 use redlatch_core::wire::Compare;
 use redlatch_types::redact;
 

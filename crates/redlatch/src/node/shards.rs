@@ -7,8 +7,8 @@
 use std::sync::{Arc, Weak};
 
 use futures_util::future::try_join_all;
-use redlatch_core::wire::BATCH;
-use redlatch_core::wire::batch::{MAX_CHECK_PAUSE, MIN_CHECK_PAUSE, SHARD_SAMPLES};
+use redlatch_core::internal::wire::BATCH;
+use redlatch_core::internal::wire::batch::{MAX_CHECK_PAUSE, MIN_CHECK_PAUSE, SHARD_SAMPLES};
 use tokio::sync::oneshot;
 
 use super::socket::Channel;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use redis::Value;
-use redlatch_core::wire::slot;
+use redlatch_core::internal::wire::slot;
 use tokio::sync::mpsc;
 
 use super::Node;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking};
-use redlatch_core::recipes::once;
+use redlatch_core::internal::recipes::mark::{MarkEnd, MarkRound, Marking};
+use redlatch_core::internal::recipes::once;
 use redlatch_core::{Instant, Loss, NodeId, Token};
 use redlatch_types::Error;
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch_core::inspection::Sighting;
+use redlatch_core::internal::inspection::Sighting;
 use redlatch_core::{Op, Token};
-use redlatch_types::{Error, Resources, Revoker, Vote};
+use redlatch_types::internal::Revoker;
+use redlatch_types::{Error, Resources, Vote};
 
 use crate::client::Redlatch;
 use crate::engine::{LockContext, command};

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlatch_core::NodeId;
-use redlatch_core::load::Link;
-use redlatch_core::recipes::semaphore::{self, EXTRA_SEARCHES, SEARCHES_PER_PERMIT, Search};
+use redlatch_core::internal::load::Link;
+use redlatch_core::internal::recipes::semaphore::{
+    self, EXTRA_SEARCHES, SEARCHES_PER_PERMIT, Search,
+};
 use redlatch_core::wire::Compare;
-use redlatch_types::{Error, Options, Permits, find_permit};
+use redlatch_types::internal::{Permits, find_permit};
+use redlatch_types::{Error, Options};
 use tokio::sync::Semaphore as Line;
 
 use crate::client::Redlatch;

@@ -9,9 +9,10 @@
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
+use redlatch_core::internal::Lock;
 use redlatch_core::{
-    Command, CommandId, Config, Drift, Event, Fence, Instant, Lease, Lock, MAX_NODES, NodeId,
-    NodeSet, Op, Reply, Retry, Token, Ttl,
+    Command, CommandId, Config, Drift, Event, Fence, Instant, Lease, MAX_NODES, NodeId, NodeSet,
+    Op, Reply, Retry, Token, Ttl,
 };
 
 use super::LockBug;

@@ -4,7 +4,8 @@
 //! cell's place.
 
 use redlatch_core::{Fence, Op, Reply, Token};
-use redlatch_node::{Cell, Key, Notify, WallMillis, is_reservation, no_listener, reservation};
+use redlatch_node::internal::{Cell, is_reservation, reservation};
+use redlatch_node::{Key, Notify, WallMillis, no_listener};
 
 use super::NodeBug;
 use crate::system::{CoreRequest, Node};

@@ -6,7 +6,8 @@
 
 use std::mem;
 
-use redlatch_core::{Agreement, Cause, Event, NodeId, NodeSet, Tally, Token};
+use redlatch_core::internal::Agreement;
+use redlatch_core::{Cause, Event, NodeId, NodeSet, Tally, Token};
 
 use crate::check::limits::ROUNDING_SLACK;
 use crate::check::operation::Operation;

@@ -8,10 +8,11 @@
 //! Simulated nodes know only the operations on a lock. Other commands, such as authentication or a
 //! subscription, do not depend on a node's state, so their RESP bytes are computed here.
 
-use redlatch_core::names::{JOIN, TURN};
-use redlatch_core::wire::batch;
+use redlatch_core::internal::names::{JOIN, TURN};
+use redlatch_core::internal::wire::batch;
 use redlatch_core::{Op, Reply, Standing, Token};
-use redlatch_node::{Node, Value, WallMillis, correct_proposal, encode, no_listener};
+use redlatch_node::internal::{correct_proposal, encode};
+use redlatch_node::{Node, Value, WallMillis, no_listener};
 
 use crate::client::variation::BYSTANDER;
 use crate::history::RequestKind;
@@ -117,7 +118,9 @@ pub(super) fn decode(args: &[&[u8]], node: usize, scripts: ScriptCache) -> Decod
     if let Some(answer) = fixed_answer(args, scripts) {
         return Decoded::Other { answer };
     }
-    if let Ok(redlatch_node::Command::Op { op, .. }) = redlatch_node::Command::parse(args) {
+    if let Ok(redlatch_node::internal::Command::Op { op, .. }) =
+        redlatch_node::internal::Command::parse(args)
+    {
         return Decoded::Lock(op);
     }
 

@@ -11,10 +11,11 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use redlatch_core::names::ALONE;
-use redlatch_core::wire::batch;
+use redlatch_core::internal::names::ALONE;
+use redlatch_core::internal::wire::batch;
 use redlatch_core::{Instant, Op, Reply, Token};
-use redlatch_node::{Value, resp};
+use redlatch_node::Value;
+use redlatch_node::internal::resp;
 
 use super::Bug;
 use super::command::{Command, Decoded, Kind, ScriptCache, decode, encode_in_batch, encode_reply};

@@ -4,7 +4,8 @@
 //! authentication.
 
 use redlatch_core::{Reply, Token};
-use redlatch_node::{Cell, Notify, Readers, WallMillis};
+use redlatch_node::internal::{Cell, Readers};
+use redlatch_node::{Notify, WallMillis};
 
 use super::command::{Command, Kind};
 use crate::system::Node;

@@ -4,7 +4,8 @@
 //! and passes each command to the simulator, which decides when a node runs it.
 
 use redlatch_core::{Instant, NodeId, NodeSet, Reply};
-use redlatch_node::{Nonce, Value, reservation};
+use redlatch_node::internal::reservation;
+use redlatch_node::{Nonce, Value};
 
 use super::Bug;
 use super::command::Command;

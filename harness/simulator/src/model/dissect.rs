@@ -245,7 +245,8 @@ mod tests {
     use std::collections::HashMap;
     use std::hash::Hash;
 
-    use redlatch_core::{Command, Fence, Instant, Lock, NodeId, Proposal, Reply};
+    use redlatch_core::internal::Lock;
+    use redlatch_core::{Command, Fence, Instant, NodeId, Proposal, Reply};
 
     use super::{CLIENT_EPOCH, Dissector, TimeFrame};
     use crate::dice::fate;

@@ -1,7 +1,7 @@
 //! The exhaustive model: every interleaving of clients and nodes, within bounds.
 //!
-//! Each client runs the shipped [`Lock`](redlatch_core::Lock) (or a lock with a planted bug), and
-//! each node is a [`Cell`](redlatch_node::Cell). A step is one of these: an application acquires,
+//! Each client runs the shipped [`Lock`](redlatch_core::internal::Lock) (or a lock with a planted bug), and
+//! each node is a [`Cell`](redlatch_node::internal::Cell). A step is one of these: an application acquires,
 //! extends, releases or cancels; a node runs a request; a client receives replies; a timer fires; a
 //! key expires; a node crashes; a millisecond passes. Every [`Invariant`](crate::check::Invariant)
 //! that the [`Bounds`] list is checked after each step. The search is breadth first, so the trace

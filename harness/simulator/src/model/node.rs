@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use redlatch_core::{Op, Proposal, QueuePosition, Reply, Token, Ttl, Waiting};
-use redlatch_node::{
-    Cell, Key, Nonce, Notified, WallMillis, is_reservation, no_listener, reservation,
-};
+use redlatch_core::internal::Waiting;
+use redlatch_core::{Op, Proposal, QueuePosition, Reply, Token, Ttl};
+use redlatch_node::internal::{Cell, is_reservation, reservation};
+use redlatch_node::{Key, Nonce, Notified, WallMillis, no_listener};
 
 use super::bounds::{FOREVER, Keep, MARGIN_MS, MAX_CLIENTS, TICK_MS};
 use super::dissect::{Dissector, NODE_EPOCH, TimeFrame};

@@ -25,11 +25,12 @@ use std::fmt;
 use std::hash::Hash;
 use std::time::Duration;
 
-use redlatch_core::recipes::revoke::{Pass, Revocation};
+use redlatch_core::internal::Lock;
+use redlatch_core::internal::recipes::revoke::{Pass, Revocation};
 use redlatch_core::{
-    CommandId, Config, Event, Instant, Lock, NodeId, NodeList, NodeSet, Op, Renewal, Reply, Token,
+    CommandId, Config, Event, Instant, NodeId, NodeList, NodeSet, Op, Renewal, Reply, Token,
 };
-use redlatch_node::{Cell, is_reservation, reservation};
+use redlatch_node::internal::{Cell, is_reservation, reservation};
 use rustc_hash::FxHashSet;
 
 use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, TICK_MS, TICK_NANOS};

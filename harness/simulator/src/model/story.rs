@@ -7,7 +7,7 @@
 use std::fmt;
 
 use redlatch_core::{Lease, Op, Reply, Token};
-use redlatch_node::is_reservation;
+use redlatch_node::internal::is_reservation;
 
 use super::bounds::TICK_MS;
 use super::client::{Action, Delivery, Message, client_of};

@@ -7,7 +7,8 @@
 //! clock, and a cell's *owner* is the token in its lock key.
 
 use redlatch_core::{Reply, Token};
-use redlatch_node::{Guard, Nonce, Notified, is_reservation, reservation};
+use redlatch_node::internal::{Guard, is_reservation, reservation};
+use redlatch_node::{Nonce, Notified};
 
 use crate::check::Situation;
 use crate::dice::RandomBits;

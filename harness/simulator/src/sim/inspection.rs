@@ -4,7 +4,8 @@
 //! compares that verdict with the `Sighting`s, the keys that the replying nodes really had.
 //! Inspections change nothing on the nodes, and stop when the period with faults ends.
 
-use redlatch_core::wire::{KeyState, Value};
+use redlatch_core::internal::wire::KeyState;
+use redlatch_core::wire::Value;
 
 use crate::check::Sighting;
 use crate::clock::TrueTime;

@@ -5,7 +5,8 @@
 //! message is lost. Each step is recorded in the run's history.
 
 use redlatch_core::Reply;
-use redlatch_node::{Nonce, reservation};
+use redlatch_node::Nonce;
+use redlatch_node::internal::reservation;
 
 use crate::check::{Answer, Handled, Situation};
 use crate::history::{ReplyKind, RequestKind, TokenName, What, answer_of};

@@ -10,7 +10,8 @@ use crate::clock::{Clock, MILLISECOND, SECOND, TrueTime};
 use crate::history::RequestKind;
 use crate::plan::{Keep, MAX_NODES, MAX_RESOURCES};
 use crate::system::{Node, Request};
-use redlatch_node::{Guard, Notify, WallMillis};
+use redlatch_node::internal::Guard;
+use redlatch_node::{Notify, WallMillis};
 
 const DAY: u64 = 24 * 60 * 60 * SECOND;
 /// The run id of a node that has never restarted.

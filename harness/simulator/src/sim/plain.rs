@@ -9,7 +9,8 @@ use redlatch_core::{Reply, Token, Ttl};
 
 use crate::history::RequestKind;
 use crate::system::{Node, Request};
-use redlatch_node::{Cell, Key, Notify, WallMillis};
+use redlatch_node::internal::Cell;
+use redlatch_node::{Key, Notify, WallMillis};
 
 /// A request of a plain lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 //! of the stages.
 
 use redlatch_core::Token;
-use redlatch_node::is_reservation;
+use redlatch_node::internal::is_reservation;
 
 use crate::check::{Invariant, Nodes, Situation};
 use crate::history::{Process, TokenName, What};

@@ -6,7 +6,7 @@
 //! Times are in nanoseconds, unless their names say otherwise.
 
 use redlatch_core::Config;
-use redlatch_node::{RESERVATION_MS, WANTED_MS};
+use redlatch_node::internal::{RESERVATION_MS, WANTED_MS};
 
 use crate::clock::{MICROSECOND, MILLISECOND, SECOND, ms_to_nanos};
 use crate::dice::mix;

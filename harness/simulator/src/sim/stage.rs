@@ -3,7 +3,7 @@
 //! Faults are injected only in the first stage. The other stages check that the lock works again;
 //! `recovery` moves a run from one stage to the next. All times are in nanoseconds.
 
-use redlatch_node::QUEUE_MS;
+use redlatch_node::internal::QUEUE_MS;
 
 use crate::clock::MILLISECOND;
 use crate::sim::settings::Settings;

@@ -8,12 +8,14 @@
 
 use std::ops::{Deref, DerefMut};
 
-use redlatch_core::wire::KeyState;
+use redlatch_core::internal::Agreement;
+use redlatch_core::internal::wire::KeyState;
 use redlatch_core::{
-    Agreement, Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, NodeList, NodeSet,
-    Proposal, QueuePosition, Quorum, Reply, Response, Session, Tally,
+    Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, NodeList, NodeSet, Proposal,
+    QueuePosition, Quorum, Reply, Response, Session, Tally,
 };
-use redlatch_node::{Cell, Nonce};
+use redlatch_node::Nonce;
+use redlatch_node::internal::Cell;
 
 use crate::history::RequestKind;
 use crate::system::{Client, CoreRequest, Input, Outbox, Request, System};

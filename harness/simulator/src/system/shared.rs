@@ -5,7 +5,8 @@
 //! can be planted in the nodes, to test that the harness finds it.
 
 use redlatch_core::{Config, Fence, Op, Reply, Token};
-use redlatch_node::{Cell, Notify, Readers, WallMillis, no_listener};
+use redlatch_node::internal::{Cell, Readers};
+use redlatch_node::{Notify, WallMillis, no_listener};
 
 use crate::system::{CoreRequest, Node, Request, System};
 

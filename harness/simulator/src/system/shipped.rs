@@ -3,11 +3,12 @@
 //! This file only adapts types to the simulator's traits: the core's [`Lock`] becomes a [`Client`],
 //! and a [`Cell`] becomes a [`Node`].
 
+use redlatch_core::internal::{Lock, Waiting};
 use redlatch_core::{
-    Command, CommandId, Config, Hints, Instant, Lease, Lock, NodeId, Op, QueuePosition, Reply,
-    Token, Waiting,
+    Command, CommandId, Config, Hints, Instant, Lease, NodeId, Op, QueuePosition, Reply, Token,
 };
-use redlatch_node::{Cell, Nonce, Notify, Readers, WallMillis, correct_proposal};
+use redlatch_node::internal::{Cell, Readers, correct_proposal};
+use redlatch_node::{Nonce, Notify, WallMillis};
 
 use crate::history::RequestKind;
 use crate::plan::FENCE_RETENTION_MS;

@@ -4,11 +4,11 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
-use redlatch_core::names::{JOIN, TURN};
-use redlatch_core::{Config, Event, Instant, Lease, Op, Reply, Standing, Token, Waiting};
-use redlatch_node::{
-    Cell, Command, Nonce, Notify, Readers, Value, WallMillis, correct_proposal, encode, resp,
-};
+use redlatch_core::internal::Waiting;
+use redlatch_core::internal::names::{JOIN, TURN};
+use redlatch_core::{Config, Event, Instant, Lease, Op, Reply, Standing, Token};
+use redlatch_node::internal::{Cell, Command, Readers, correct_proposal, encode, resp};
+use redlatch_node::{Nonce, Notify, Value, WallMillis};
 use redlatch_simulator::check::{Invariant, Invariants};
 use redlatch_simulator::history::RequestKind;
 use redlatch_simulator::internal::Campaign;

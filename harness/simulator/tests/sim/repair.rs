@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use redlatch_core::{Config, Reply, Token};
-use redlatch_node::{Cell, Notify, WallMillis};
+use redlatch_node::internal::Cell;
+use redlatch_node::{Notify, WallMillis};
 use redlatch_simulator::check::Invariant;
 use redlatch_simulator::internal::{CoreClient, CoreRequest, RepairModel};
 use redlatch_simulator::model::{Bounds, Budget};

@@ -6,9 +6,10 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId, RequestId};
-use redlatch_core::wire::{ACQUIRE, RELEASE};
+use redlatch_core::internal::wire::{ACQUIRE, RELEASE};
 use redlatch_core::{Config, Event, Instant, Lease, Renewal, Retry, Ttl};
-use redlatch_node::{Node, Value, no_listener, resp};
+use redlatch_node::internal::resp;
+use redlatch_node::{Node, Value, no_listener};
 
 use crate::kernel::{Due, EPOCH_MS, Kernel, MS};
 use crate::seed::{first_seed, seeds};

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use redlatch_core::{
     Command, CommandId, Event, Hints, Instant, NodeId, NodeList, Op, Reply, Session, Token,
 };
-use redlatch_node::{Cell, Nonce, Notified, Readers};
+use redlatch_node::internal::{Cell, Readers};
+use redlatch_node::{Nonce, Notified};
 use redlatch_simulator::internal::{Dice, Schedule};
 
 pub(crate) const MS: u64 = 1_000_000;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
 use redlatch_core::{Config, Event, Renewal, Retry, Ttl};
-use redlatch_node::{Node, Value, no_listener, resp};
+use redlatch_node::internal::resp;
+use redlatch_node::{Node, Value, no_listener};
 
 use crate::kernel::{Due, EPOCH_MS, Kernel};
 use crate::load_map::{self, CALL_TTL, Call, Caller, HOLDER_TTL, Network, Outcome, Plan};

@@ -11,7 +11,7 @@ use redlatch_core::{
     Command, Config, Event, Hints, NodeList, Op, Proposal, Quorum, Renewal, Reply, Retry, Session,
     Token, Ttl,
 };
-use redlatch_node::{Guard, is_reservation};
+use redlatch_node::internal::{Guard, is_reservation};
 
 use crate::kernel::{Due, Input, Kernel, MS, Node, Output, no_reply};
 use crate::seed::seeds;

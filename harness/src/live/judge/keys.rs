@@ -13,7 +13,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use redlatch_node::RESERVATION_MS;
+use redlatch_node::internal::RESERVATION_MS;
 
 use super::{CLEAN_UP, Excuse, Finding, Problem, ScaledRecord, ms};
 use crate::live::record::{Acquire, Content, End, KeyState};

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use redlatch_node::resp;
+use redlatch_node::internal::resp;
 
 use super::clock::WallClock;
 use super::{Fsync, Keep};

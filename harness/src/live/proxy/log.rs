@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use redlatch_core::names::ALONE;
-use redlatch_core::wire::batch;
+use redlatch_core::internal::names::ALONE;
+use redlatch_core::internal::wire::batch;
 
 use super::rule::{Command, Fault};
 
@@ -273,7 +273,7 @@ impl Recorder {
 
 #[cfg(test)]
 mod tests {
-    use redlatch_core::wire::BATCH;
+    use redlatch_core::internal::wire::BATCH;
 
     use super::*;
 

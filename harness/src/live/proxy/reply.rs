@@ -3,7 +3,7 @@
 //! The first byte of a frame gives its type. A *push* is a frame that is not a reply to a command,
 //! such as a pub/sub message.
 
-use redlatch_node::resp::{Item, item};
+use redlatch_node::internal::resp::{Item, item};
 
 use super::log::Reply;
 

@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use redlatch_node::is_reservation;
+use redlatch_node::internal::is_reservation;
 use redlatch_simulator::internal::{Nodes, World};
 
 use crate::check::Invariants;

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
-use redlatch_core::wire::{MARKER, QUARANTINE};
+use redlatch_core::internal::wire::{MARKER, QUARANTINE};
 use redlatch_simulator::internal::judge::judge_backing;
 use tokio::time::{sleep, timeout};
 

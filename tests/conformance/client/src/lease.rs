@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use redlatch::{Error, Guard, LeaseParts, Options, Redlatch};
-use redlatch_core::embed::LeaseText;
+use redlatch_core::internal::LeaseText;
 
 pub(crate) fn hand_over(guard: Guard) -> Result<String, Error> {
     let LeaseParts { resources, token, fence, ttl, valid_until, probation } = guard.into_parts()?;

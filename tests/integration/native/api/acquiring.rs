@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use redlatch::{Error, Guard, Options, Vote};
 use redlatch_core::Token;
-use redlatch_core::wire::{ACQUIRE, RELEASE};
+use redlatch_core::internal::wire::{ACQUIRE, RELEASE};
 use redlatch_tests::{Cluster, PATIENCE, in_virtual_time};
 
 use crate::support::{

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch::{Error, Guard, LockState, Redlatch};
-use redlatch_core::wire::{RELEASE, SHARED};
+use redlatch_core::internal::wire::{RELEASE, SHARED};
 use redlatch_tests::{Cluster, Fault, client_builder, eventually, in_virtual_time};
 use tokio::time::sleep;
 

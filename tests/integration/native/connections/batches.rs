@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch::{Builder, Error, Guard, Redlatch};
-use redlatch_core::wire::{BATCH, RELEASE, all_scripts};
+use redlatch_core::internal::wire::{BATCH, RELEASE};
+use redlatch_core::wire::all_scripts;
 use redlatch_tests::{Fault, FaultProxy, Match, RedisServer, Then, client_builder, eventually};
 use tokio::runtime::Handle;
 

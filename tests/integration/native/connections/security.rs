@@ -414,7 +414,8 @@ fn an_address_that_does_not_work_is_told_without_its_password() {
 #[tokio::test]
 async fn a_script_that_a_node_lacks_is_named_until_it_is_loaded() {
     use redlatch::Problem;
-    use redlatch_core::wire::{MARK, RELEASE, all_scripts};
+    use redlatch_core::internal::wire::{MARK, RELEASE};
+    use redlatch_core::wire::all_scripts;
 
     let server = RedisServer::start();
     for script in all_scripts().filter(|script| ![RELEASE, MARK].contains(script)) {

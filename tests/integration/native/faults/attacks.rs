@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use redis::{RedisResult, Value};
 use redlatch::Redlatch;
-use redlatch_core::wire::{ACQUIRE, RELEASE, RELEASE_SEVERAL};
+use redlatch_core::internal::wire::{ACQUIRE, RELEASE, RELEASE_SEVERAL};
 use redlatch_tests::{Certificates, PATIENCE, RedisServer, client_builder, eventually, new_client};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use redlatch::{Builder, Error, InvalidInput, Problem};
-use redlatch_core::wire::{ACQUIRE, LISTS, all_scripts};
+use redlatch_core::internal::wire::{ACQUIRE, LISTS};
+use redlatch_core::wire::all_scripts;
 use redlatch_tests::{
     Cluster, Fault, FaultProxy, PATIENCE, RedisServer, Then, client_builder, eventually,
     in_virtual_time,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use redlatch::{Error, Guard, LeaseView, Loss, Options, Vote};
-use redlatch_core::wire::{EXTEND, RELEASE};
+use redlatch_core::internal::wire::{EXTEND, RELEASE};
 use redlatch_tests::{
     Fault, FaultProxy, Owner, RedisServer, Rule, Then, eventually, in_virtual_time, unique_resource,
 };

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use redlatch::{Drift, Error, Loss, Options, Redlatch, Vote};
 use redlatch_core::Ttl;
-use redlatch_core::wire::{ACQUIRE, EXTEND, RELEASE, all_scripts};
+use redlatch_core::internal::wire::{ACQUIRE, EXTEND, RELEASE};
+use redlatch_core::wire::all_scripts;
 use redlatch_tests::{
     Connections, Fault, FaultProxy, Match, Owner, RedisServer, RedisServerBuilder, Then,
     client_builder, eventually, in_virtual_time, new_client, unique_resource,

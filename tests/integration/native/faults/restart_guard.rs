@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use redlatch::{Error, Guard, Redlatch, Vote};
-use redlatch_core::wire::{MARKER, QUARANTINE};
+use redlatch_core::internal::wire::{MARKER, QUARANTINE};
 use redlatch_tests::{Cluster, Owner, RedisServer, in_virtual_time};
 
 use crate::support::{FOREVER, assert_granted, builder, options, start};

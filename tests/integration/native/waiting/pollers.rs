@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch::{Builder, Options, Redlatch};
-use redlatch_core::wire::{ACQUIRE, RELEASE};
+use redlatch_core::internal::wire::{ACQUIRE, RELEASE};
 use redlatch_tests::{Cluster, RedisServer, client_builder, connect, in_virtual_time};
 use tokio::task::JoinHandle;
 

@@ -5,7 +5,8 @@ mod load;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use redlatch_node::{Node, Notified, Value, reservation};
+use redlatch_node::internal::reservation;
+use redlatch_node::{Node, Notified, Value};
 
 thread_local! {
     static NODES: RefCell<BTreeMap<u32, Node>> = RefCell::default();

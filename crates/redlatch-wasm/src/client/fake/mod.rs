@@ -51,8 +51,8 @@ use std::time::Duration;
 
 use redlatch_core::{Loss, Token};
 #[doc(inline)]
-pub use redlatch_node::fake::Cause;
-use redlatch_node::fake::{Behavior, Mode, NODES, Nodes, STRANGER};
+pub use redlatch_node::internal::fake::Cause;
+use redlatch_node::internal::fake::{Behavior, Mode, NODES, Nodes, STRANGER};
 use redlatch_types::{Error, Resources};
 
 use self::executor::Executor;

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use redlatch_node::fake::Nodes;
+use redlatch_node::internal::fake::Nodes;
 use redlatch_node::{Value as Reply, no_listener};
 
 use super::executor::VirtualRuntime;

@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, FusedFuture, FutureExt, select};
-use redlatch_core::load::Lane;
-use redlatch_core::recipes::lead::{self, Candidacy};
+use redlatch_core::internal::load::Lane;
+use redlatch_core::internal::recipes::lead::{self, Candidacy};
 use redlatch_types::{Error, Options, Resources};
 
 use crate::client::{Guard, LeaseView, Redlatch};

@@ -9,9 +9,9 @@ use futures_channel::oneshot;
 use futures_util::StreamExt as _;
 use futures_util::future::{LocalBoxFuture, select};
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking, NOT_MARKED};
-use redlatch_core::recipes::once;
-use redlatch_core::settings::{ASK_TIMEOUT, LATE_TIMER};
+use redlatch_core::internal::recipes::mark::{MarkEnd, MarkRound, Marking, NOT_MARKED};
+use redlatch_core::internal::recipes::once;
+use redlatch_core::internal::settings::{ASK_TIMEOUT, LATE_TIMER};
 use redlatch_core::{Instant, Loss, NodeId, Token};
 use redlatch_types::{Error, Resources, redact};
 

@@ -1,7 +1,7 @@
 //! Publishes the name of a client.
 
 use redlatch_core::Token;
-use redlatch_core::wire::CLIENT_NAME_RETENTION;
+use redlatch_core::internal::wire::CLIENT_NAME_RETENTION;
 use redlatch_types::Error;
 
 use crate::client::Redlatch;

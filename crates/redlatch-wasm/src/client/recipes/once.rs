@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::inspection::Sighting;
-use redlatch_core::load::Lane;
-use redlatch_core::recipes::once::{self, Contest, Step};
-use redlatch_core::settings::{ASK_TIMEOUT, MAX_REQUESTS};
+use redlatch_core::internal::inspection::Sighting;
+use redlatch_core::internal::load::Lane;
+use redlatch_core::internal::recipes::once::{self, Contest, Step};
+use redlatch_core::internal::settings::{ASK_TIMEOUT, MAX_REQUESTS};
 use redlatch_core::{NodeId, NodeSet};
 use redlatch_types::{Error, Options, Outcome, Resources};
 

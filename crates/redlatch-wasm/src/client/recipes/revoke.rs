@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch_core::inspection::Sighting;
-use redlatch_core::settings::ASK_TIMEOUT;
+use redlatch_core::internal::inspection::Sighting;
+use redlatch_core::internal::settings::ASK_TIMEOUT;
 use redlatch_core::{Lease, Op, Response, Session, Token};
-use redlatch_types::{Error, Options, Resources, Revoker, Vote};
+use redlatch_types::internal::Revoker;
+use redlatch_types::{Error, Options, Resources, Vote};
 
 use crate::client::{Guard, Inner, Redlatch, host::Host};
 use crate::driver::Driver;

@@ -8,10 +8,11 @@ use std::time::Duration;
 use std::vec::Vec;
 
 use redlatch_core::NodeId;
-use redlatch_core::load::Lane;
-use redlatch_core::recipes::semaphore::{self, Search};
-use redlatch_core::settings::MAX_REQUESTS;
-use redlatch_types::{Error, Options, Permits, Resources, find_permit};
+use redlatch_core::internal::load::Lane;
+use redlatch_core::internal::recipes::semaphore::{self, Search};
+use redlatch_core::internal::settings::MAX_REQUESTS;
+use redlatch_types::internal::{Permits, find_permit};
+use redlatch_types::{Error, Options, Resources};
 
 use crate::client::{Guard, LeaseView, Redlatch};
 use crate::nodes::{Purpose, Value};

@@ -1,14 +1,14 @@
 //! Adds advice to the errors from each step of connecting.
 
-use redlatch_core::load::Scope;
+use redlatch_core::internal::load::Scope;
 use std::time::Duration;
 
-use redlatch_core::address::decode;
-use redlatch_core::connecting::{
+use redlatch_core::internal::Server;
+use redlatch_core::internal::address::decode;
+use redlatch_core::internal::connecting::{
     CHECK_BINDING, CHECK_NETWORK, OMIT_USER, TRY_TLS, TRY_WITHOUT_TLS, TURNS_TLS_ON,
     WORKER_CLUSTER, WORKER_HANDSHAKES, WORKER_NETWORK, WORKER_SHORT_TIMEOUT, WORKER_TLS,
 };
-use redlatch_core::embed::node::Server;
 use redlatch_types::Vote;
 
 use crate::nodes::{NodeError, gateway};

@@ -7,12 +7,12 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use redlatch_core::connecting::{
+use redlatch_core::internal::Server;
+use redlatch_core::internal::connecting::{
     WORKER_HANDSHAKES, WORKER_HELD_IDLE, WORKER_IDLE, WORKER_MAX_PAUSE, WORKER_MIN_PAUSE,
 };
-use redlatch_core::embed::node::Server;
-use redlatch_core::embed::resp::{Frame, Item, encode};
-use redlatch_core::wire::{Diagnosis, STALE_CONNECTION};
+use redlatch_core::internal::resp::{Frame, Item, encode};
+use redlatch_core::internal::wire::{Diagnosis, STALE_CONNECTION};
 use wasm_bindgen::JsValue;
 use wasm_bindgen_futures::spawn_local;
 

@@ -9,8 +9,8 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use redlatch_core::address;
-use redlatch_core::embed::node::Server;
+use redlatch_core::internal::Server;
+use redlatch_core::internal::address;
 use redlatch_types::{Error, InvalidInput};
 use wasm_bindgen::JsValue;
 

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use js_sys::{Array, Function, Object, Promise, Reflect, Uint8Array};
-use redlatch_core::embed::resp::{Frame, Parser};
+use redlatch_core::internal::resp::{Frame, Parser};
 use wasm_bindgen::prelude::*;
 use wasm_bindgen_futures::JsFuture;
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use redlatch_core::internal::lists::same_server;
 use redlatch_core::{
     Cause, Command, CommandId, Config, Event, Hints, Instant, Loss, NodeId, NodeList, NodeSet,
-    QueuePosition, Quorum, Reply, Retry, Session, Ttl, lists::same_server,
+    QueuePosition, Quorum, Reply, Retry, Session, Ttl,
 };
 use redlatch_node::no_listener;
 

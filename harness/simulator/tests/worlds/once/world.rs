@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use redlatch_core::inspection::Sighting;
-use redlatch_core::recipes::Failure;
-use redlatch_core::recipes::mark::{MarkEnd, MarkRound, Marking};
-use redlatch_core::recipes::once::{self, Contest, Step};
-use redlatch_core::settings::MAX_REQUESTS;
+use redlatch_core::internal::inspection::Sighting;
+use redlatch_core::internal::recipes::Failure;
+use redlatch_core::internal::recipes::mark::{MarkEnd, MarkRound, Marking};
+use redlatch_core::internal::recipes::once::{self, Contest, Step};
+use redlatch_core::internal::settings::MAX_REQUESTS;
 use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, Wire};
 use redlatch_core::{
     Cause, Command, CommandId, Config, Event, Instant, Lease, NodeId, Op, Quorum, Renewal, Reply,

@@ -6,7 +6,7 @@
 mod fairness;
 mod world;
 
-use redlatch_core::names::MAX_STEPS;
+use redlatch_core::internal::names::MAX_STEPS;
 use world::Kind::{Http, Listener, Placed, Poller, Unreachable};
 use world::{Bug, Call, Fault, Group, Kind, Scenario};
 

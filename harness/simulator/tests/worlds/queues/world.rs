@@ -3,11 +3,13 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use redlatch_core::internal::Waiting;
 use redlatch_core::{
     Command, Config, Event, Instant, NodeId, NodeList, Op, Proposal, QueuePosition, Quorum, Retry,
-    Session, Token, Ttl, Waiting,
+    Session, Token, Ttl,
 };
-use redlatch_node::{Key, correct_proposal, no_listener};
+use redlatch_node::internal::correct_proposal;
+use redlatch_node::{Key, no_listener};
 
 use crate::kernel::{Due, EPOCH_MS, Input, Kernel, MS, Node, Output, no_reply};
 

@@ -6,12 +6,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use redlatch_core::load::Link;
-use redlatch_core::recipes::semaphore::Search;
+use redlatch_core::internal::load::Link;
+use redlatch_core::internal::recipes::semaphore::Search;
 use redlatch_core::{
     Command, Event, Hints, Instant, NodeId, NodeList, Op, Quorum, Reply, Session, Token, Ttl,
 };
-use redlatch_types::{Error, Options, Votes, find_permit};
+use redlatch_types::internal::find_permit;
+use redlatch_types::{Error, Options, Votes};
 
 use crate::kernel::{Due, Input, Kernel, MS, Node, Output};
 

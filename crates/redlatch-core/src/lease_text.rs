@@ -1,12 +1,11 @@
 //! A lease as text, in the two forms of the CLI's lease files: one line of words, or JSON.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt::{self, Write};
 use core::time::Duration;
 
-use super::error::Error;
 use crate::address::decode;
 use crate::{Config, Fence, Instant, Lease, Token, Ttl};
 
@@ -18,7 +17,6 @@ const MARK: &str = "redlatch-lease";
 const PROBATION: &str = "[probation=";
 
 /// A lock that was handed over. `Display` writes it as a line, with its token.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct LeaseText {
     pub version: u32,
@@ -89,13 +87,13 @@ impl LeaseText {
 
     /// Like [`Self::read`], but also checks the version. The errors do not quote `text`, because it
     /// contains a token.
-    pub(super) fn parse(text: &str) -> Result<Self, Error> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         match Self::read(text) {
             Some(lease) if lease.version == Self::VERSION => Ok(lease),
             Some(Self { version, .. }) => {
-                Err(Error::invalid(format!("the lease has version {version}; this client reads 1")))
+                Err(format!("the lease has version {version}; this client reads 1"))
             }
-            None => Err(Error::invalid("the text is not a lease; pass it on unchanged")),
+            None => Err("the text is not a lease; pass it on unchanged".into()),
         }
     }
 
@@ -123,19 +121,20 @@ impl LeaseText {
     }
 
     /// Returns the resource, the settings and the lease for the new owner.
-    pub(super) fn adopt(
+    pub(crate) fn adopt(
         &self,
         config: Config,
         now: Instant,
         wall: Duration,
-    ) -> Result<(String, Config, Lease), Error> {
+    ) -> Result<(String, Config, Lease), String> {
         let [resource] = &*self.resources else {
-            return Err(Error::invalid("an endpoint can only adopt a lock on one resource"));
+            return Err("an endpoint can only adopt a lock on one resource".into());
         };
 
-        let config = config.with_short_ttl(Ttl::from_millis(self.ttl_ms).map_err(Error::invalid)?);
+        let config = config
+            .with_short_ttl(Ttl::from_millis(self.ttl_ms).map_err(|error| error.to_string())?);
         let Some(lease) = self.lease(&config, now, wall) else {
-            return Err(Error::invalid(format!("the lease of {resource:?} has expired")));
+            return Err(format!("the lease of {resource:?} has expired"));
         };
         Ok((resource.clone(), config, lease))
     }
