@@ -97,7 +97,7 @@ pub const BATCH: Script = script!("batch.lua", "c0292428917f0efa53a68e3b6b3f3460
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "e3e3cbbc1552e0f7b166a0304f396de47602318b");
 
-/// Reads the node lists that clients have registered, and registers one: see [`crate::lists`].
+/// Reads the node lists that clients have registered, and registers one: see `lists.rs`.
 pub const LISTS: Script = script!("lists.lua", "18237212ffa2538435fe82e5a592f229da9918d8");
 
 /// The scripts that clients need, with their names. [`BATCH`] is optional, so it stays out of this

@@ -1,6 +1,6 @@
 export interface Vote {
     readonly node: string;
-    readonly vote: "accepted" | "rejected" | "quarantined" | "failed" | "silent";
+    readonly vote: "accepted" | "rejected" | "quarantined" | "probation" | "failed" | "silent";
     readonly remaining?: number;
     readonly error?: NodeError;
 }

@@ -8,6 +8,7 @@ export interface Lease {
     readonly fence: number | null;
     readonly ttl_ms: number;
     readonly valid_until_ms: number;
+    readonly valid_until?: string;
 }
 export declare function handOver(lock: Lock): Lease;
 export declare function adopt(redlatch: Client, lease: Lease | string, given?: LockOptions): Promise<Lock>;
