@@ -27,7 +27,6 @@ pub const LATE_TEXT: &str =
 
 /// The content of a lock's key on one node. The variants are ordered: the later a variant, the less
 /// likely it is that the key becomes free soon.
-#[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Content {
     /// There is no key.

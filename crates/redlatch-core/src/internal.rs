@@ -19,7 +19,7 @@ macro_rules! export {
     )+};
 }
 
-export!(connecting inspection lists load names recipes settings);
+export!(connecting inspection lists load names recipes restarts settings);
 #[cfg(feature = "alloc")]
 export!(address resp);
 

@@ -71,7 +71,7 @@
 //!
 //! A lease cannot stop a paused holder, and it breaks if a node's clock jumps or a node loses its
 //! keys. A [`Fence`] stops late writes in these cases, if the resource rejects a fence lower than
-//! the highest it has seen. `docs/protocol.md` has the rules R1 to R22 that the code cites, and
+//! the highest it has seen. `docs/protocol.md` has the rules R1 to R23 that the code cites, and
 //! what they assume.
 //!
 //! The crate has no dependencies, and is `no_std`. The feature `alloc`, which is off by default,
@@ -115,6 +115,7 @@ mod renewal;
 #[cfg(feature = "alloc")]
 #[expect(missing_docs, reason = "internal")]
 mod resp;
+mod restarts;
 mod retry;
 mod session;
 mod settings;
@@ -130,6 +131,7 @@ pub use queue::{QueuePosition, Standing};
 pub use quorum::{MAX_NODES, NodeId, NodeSet, Nodes, Quorum, QuorumError, Tally, Verdict};
 pub use recipes::once::Obstacle;
 pub use renewal::Renewal;
+pub use restarts::{ServerStart, Veto};
 pub use retry::Retry;
 pub use session::Session;
 pub use session::recovery::{Execution, Reminder};

@@ -328,7 +328,7 @@ fn fields<'a>(reply: &'a [u8], name: &'static [u8]) -> impl Iterator<Item = &'a 
     reply.split(u8::is_ascii_whitespace).filter_map(move |word| word.strip_prefix(name))
 }
 
-fn field<'a>(reply: &'a [u8], name: &'static [u8]) -> Option<&'a [u8]> {
+pub(crate) fn field<'a>(reply: &'a [u8], name: &'static [u8]) -> Option<&'a [u8]> {
     fields(reply, name).next()
 }
 

@@ -5,6 +5,7 @@ use core::time::Duration;
 use crate::clock::NodeClock;
 use crate::command::{CommandId, Hints};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
+use crate::restarts::{Restarts, ServerStart};
 use crate::time::{Instant, nanos};
 use crate::wire::fingerprint;
 
@@ -42,6 +43,7 @@ pub struct NodeList {
     /// compute the median over the same nodes, even if only some nodes have replied to a waiter's
     /// current acquire.
     pub(crate) clock: NodeClock,
+    pub(crate) restarts: Restarts,
 }
 
 /// Another client's list, whose majorities may be disjoint from ours.
@@ -149,6 +151,7 @@ impl NodeList {
             has_warned: false,
             servers: Servers::Independent,
             clock: NodeClock::new(quorum),
+            restarts: Restarts::NONE,
         }
     }
 
@@ -175,6 +178,15 @@ impl NodeList {
         if let (Some(Digest(digest)), Some(head)) = (self.own, bytes.first_chunk_mut()) {
             *head = digest.to_be_bytes();
         }
+    }
+
+    /// Records the server behind a new connection to `node` (R23). Call this before you pass on any
+    /// reply from that connection, and only if the client has no restart guard.
+    ///
+    /// Returns `true` if the server has restarted. Then call
+    /// [`handle_restart`](crate::Session::handle_restart) on each session.
+    pub fn note_server(&mut self, now: Instant, node: NodeId, start: ServerStart) -> bool {
+        self.restarts.note(now, node, start)
     }
 
     /// Returns a conflicting list to warn the application about, at most once per client.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const RULES: u32 = 22;
+const RULES: u32 = 23;
 
 #[test]
 fn every_rule_is_cited_in_the_source() {

@@ -9,6 +9,7 @@ use redlatch_core::internal::inspection::{FOREIGN_TEXT, QUARANTINE_TEXT, RECORD_
 use redlatch_core::internal::load::OVERLOADED;
 use redlatch_core::internal::recipes::once::RUNS_AGAIN_IN;
 use redlatch_core::internal::recipes::{Failure, is_suspension};
+use redlatch_core::internal::restarts::{VETO_ADVICE, VETO_TEXT};
 use redlatch_core::wire::{KeysError, WireError};
 use redlatch_core::{Cause, ConfigError, Loss, Obstacle, ProposalError, QuorumError, TtlError};
 
@@ -365,6 +366,15 @@ impl fmt::Display for Error {
         match self {
             Self::Contended { resources, votes, .. } if votes.are_on_permit => {
                 write!(f, "semaphore {resources} has no free permit")
+            }
+            Self::Contended { resources, retry_after: Some(after), votes, .. }
+                if let Some(nodes) = votes.restarted() =>
+            {
+                let after = Human::rounded_up(*after);
+                write!(
+                    f,
+                    "cannot lock {resources}: {nodes} {VETO_TEXT} {after}{reasons}; {VETO_ADVICE}"
+                )
             }
             Self::Contended { resources, retry_after, holder, .. } => {
                 write!(f, "lock {resources} is held by ")?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redlatch_core::internal::inspection::{Content, LATE_TEXT, is_late};
 use redlatch_core::internal::wire::Diagnosis;
-use redlatch_core::{Response, Session};
+use redlatch_core::{NodeSet, Response, Session};
 
 use crate::human::Human;
 use crate::redact::redact;
@@ -111,12 +111,21 @@ pub struct Votes {
     pub(crate) has_spent_budget: bool,
     /// The key's content on the nodes that rejected the acquire; see [`Session::rejected_by`].
     pub(crate) content: Content,
+    /// The restarted nodes, if they have made the acquire fail; see [`Session::veto`].
+    restarted: NodeSet,
 }
 
 impl Votes {
     /// Returns the name and the vote of each node.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Vote)> {
         self.nodes.iter().map(|(name, vote)| (&**name, vote))
+    }
+
+    /// Returns the names of the nodes whose restart has made the acquire fail, if there are any.
+    pub(crate) fn restarted(&self) -> Option<String> {
+        let names =
+            self.restarted.iter().filter_map(|node| Some(&*self.nodes.get(node.index())?.0));
+        Some(names.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
     }
 
     /// Returns `true` if a node has rejected, and a majority has accepted or rejected.
@@ -182,7 +191,8 @@ impl Votes {
         let overdue = overdue.map(|(index, _)| (index, Vote::TIMED_OUT.into())).collect();
         let is_denied = session.is_denied();
         let content = session.rejected_by();
-        Self { overdue, is_denied, content, ..Self::new(nodes) }
+        let restarted = session.veto().map_or(NodeSet::EMPTY, |veto| veto.restarted);
+        Self { overdue, is_denied, content, restarted, ..Self::new(nodes) }
     }
 
     /// Creates votes from the name and the vote of each node.
@@ -195,6 +205,7 @@ impl Votes {
             is_denied: false,
             has_spent_budget: false,
             content: Content::Lock,
+            restarted: NodeSet::EMPTY,
         }
     }
 

@@ -488,6 +488,24 @@ impl Builder {
         let dialect = self.dialect()?;
         let defaults = self.defaults.for_defaults()?;
         let (inbox, messages) = tokio::sync::mpsc::unbounded_channel();
+        let mut addresses: Vec<Address> = Vec::with_capacity(self.nodes.len());
+        for (index, node) in self.nodes.into_iter().enumerate() {
+            let address = node.map_err(|reason| InvalidInput::Address { index, reason })?;
+            if addresses.iter().any(|other| other.name == address.name) {
+                return Err(InvalidInput::DuplicateNode { name: address.name }.into());
+            }
+            if self.restart_guard.is_some() && address.endpoint.is_cluster() {
+                return Err(Error::refused(
+                    "the restart guard does not work with a Redis Cluster, whose servers restart one by one",
+                ));
+            }
+            addresses.push(address);
+        }
+
+        let places: Vec<_> = addresses.iter().map(|it| it.endpoint.address()).collect();
+        let list = NodeList::new(quorum, places.iter().map(String::as_bytes));
+        let list = if self.accepts_other_nodes { list.without_checks() } else { list };
+
         let shared = Arc::new(node::Client {
             connector: self.connector,
             connect_timeout: self.connect_timeout,
@@ -498,26 +516,13 @@ impl Builder {
             reporter: Reporter::new(self.listener),
             inbox: inbox.clone(),
             run_ids: Mutex::default(),
+            list: Arc::new(Mutex::new(list.with_first_wait(self.first_wait))),
         });
-        let mut nodes: Vec<Arc<Node>> = Vec::with_capacity(self.nodes.len());
-        for (index, node) in self.nodes.into_iter().enumerate() {
-            let address = node.map_err(|reason| InvalidInput::Address { index, reason })?;
-            if nodes.iter().any(|node| *node.name() == address.name) {
-                return Err(InvalidInput::DuplicateNode { name: address.name }.into());
-            }
-            if self.restart_guard.is_some() && address.endpoint.is_cluster() {
-                return Err(Error::refused(
-                    "the restart guard does not work with a Redis Cluster, whose servers restart one by one",
-                ));
-            }
-            nodes.push(Arc::new(Node::new(address, shared.clone())));
-        }
+        let node = |(id, address)| Arc::new(Node::new(id, address, shared.clone()));
+        let nodes: Vec<_> = quorum.nodes().iter().zip(addresses).map(node).collect();
         let metrics = ClientMetrics::new(nodes.iter().map(|node| node.metrics.clone()).collect());
         let nodes: Arc<[Arc<Node>]> = nodes.into();
         let key_prefix: Arc<[u8]> = self.key_prefix.into();
-        let addresses: Vec<_> = nodes.iter().map(|node| node.address()).collect();
-        let list = NodeList::new(quorum, addresses.iter().map(String::as_bytes));
-        let list = if self.accepts_other_nodes { list.without_checks() } else { list };
         let notifications = Notifications::new(nodes.clone(), &list, inbox.clone());
         let engine = match self.runtime {
             Some(runtime) => Engine::start_on(runtime, inbox, messages),
@@ -526,7 +531,7 @@ impl Builder {
         let settings = ListRegistry {
             nodes: nodes.clone(),
             quorum,
-            list: Mutex::new(list.with_first_wait(self.first_wait)),
+            list: shared.list.clone(),
             key: settings_key(&key_prefix),
             restart_guard: self.restart_guard.unwrap_or_default(),
             client_name: self.client_name.clone().unwrap_or_default(),

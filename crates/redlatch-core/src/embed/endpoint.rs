@@ -56,6 +56,9 @@ const OVERTIME: Duration = Duration::from_secs(1);
 /// endpoint reconnects on `READONLY` or `MASTERDOWN`, at most once a second. A release waits for an
 /// unavailable node, so it takes the node timeout if a majority is down.
 ///
+/// Each new connection reads its server's `INFO`, to notice a restart (R23). That needs byte
+/// streams.
+///
 /// A request transport must reconnect itself. With such a transport, a release waits for an
 /// unavailable node only if that node replies with a transient error, such as `LOADING`. After a
 /// transport error, the release fails and is retried in the background.
@@ -173,7 +176,9 @@ impl Endpoint {
     /// Keeps a node that may have lost its keys from voting for `max_ttl`, which is the longest ttl
     /// of any client (R16).
     #[must_use]
-    pub fn with_restart_guard(self, max_ttl: Ttl) -> Self {
+    pub fn with_restart_guard(mut self, max_ttl: Ttl) -> Self {
+        // A quarantine keeps the promises of a node that has lost its keys, so R23 is needless.
+        self.streams.reads_info = false;
         Self { restart_guard: Some(max_ttl), ..self }
     }
 
@@ -436,6 +441,7 @@ impl Endpoint {
 
         self.streams.handle_timeout();
         self.close_unused();
+        self.reconnect();
     }
 
     /// Returns `true` if all locks have ended, and each node has replied to their releases or has

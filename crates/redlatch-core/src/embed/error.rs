@@ -11,6 +11,7 @@ use crate::inspection::{
 };
 use crate::load::{OVERLOADED, Scope};
 use crate::recipes::is_suspension;
+use crate::restarts::{VETO_ADVICE, VETO_TEXT};
 use crate::wire::diagnosis::Diagnosis;
 use crate::{Cause, Response, Session};
 
@@ -62,6 +63,12 @@ impl Error {
         let content = session.rejected_by();
         let holder = if content == Content::Record { RECORD_HOLDER } else { FOREIGN_HOLDER };
         let reason = match cause {
+            Cause::Contended { .. } if let Some(veto) = session.veto() => {
+                let names: Vec<_> =
+                    veto.restarted.iter().map(|it| &*nodes[it.index()].address).collect();
+                let seconds = veto.remaining.as_millis().div_ceil(1_000);
+                &format!("{} {VETO_TEXT} {seconds} s; {VETO_ADVICE}", names.join(", "))
+            }
             Cause::Contended { .. } if content != Content::Lock => {
                 &format!("it is held by {holder}")
             }

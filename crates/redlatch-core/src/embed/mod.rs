@@ -17,6 +17,7 @@ mod local_queues;
 #[expect(missing_docs, reason = "internal")]
 pub(crate) mod node;
 mod requests;
+mod servers;
 mod streams;
 
 pub use self::endpoint::Endpoint;

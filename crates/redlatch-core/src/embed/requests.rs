@@ -114,6 +114,10 @@ impl Requests {
         self.unsent.push_back(id);
     }
 
+    pub(super) fn send_again(&mut self, id: RequestId) {
+        self.unsent.push_back(id);
+    }
+
     pub(super) fn pop_unsent(&mut self) -> Option<RequestId> {
         self.unsent.pop_front()
     }

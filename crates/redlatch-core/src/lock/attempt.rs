@@ -8,6 +8,7 @@ use crate::config::Config;
 use crate::event::Cause;
 use crate::lease::{Fence, Proposal, Token, sort};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict, Vote};
+use crate::restarts::{Doubt, Ruling};
 use crate::time::{Instant, nanos};
 
 /// One round of acquire commands to all nodes, followed by seals if the nodes report different
@@ -26,6 +27,7 @@ pub(crate) struct Attempt {
     remaining_ms: [u32; MAX_NODES],
     sealing: Sealing,
     pub(crate) grant: Grant,
+    pub(crate) doubt: Doubt,
 }
 
 /// The action to take when an attempt reaches a majority (R20).
@@ -34,8 +36,8 @@ pub(crate) enum Grant {
     Immediate,
     /// The session waits for more replies.
     Deferred,
-    /// The attempt fails. A node has reported a holder with another node list, whose majority may
-    /// be disjoint from ours.
+    /// The attempt fails. A node has the key of a holder whose majority may be disjoint from ours:
+    /// it has another node list, or a node has forgotten it (R23).
     Vetoed,
 }
 
@@ -53,8 +55,14 @@ pub(crate) struct Majority {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Pending,
-    Won { fence: Option<Fence> },
-    Failed { cause: Cause },
+    Won {
+        fence: Option<Fence>,
+    },
+    Failed {
+        cause: Cause,
+    },
+    /// The majority needs a node that has only just restarted (R23).
+    Postponed,
 }
 
 impl Attempt {
@@ -74,6 +82,7 @@ impl Attempt {
             remaining_ms: [0; MAX_NODES],
             sealing: Sealing::NONE,
             grant: Grant::Immediate,
+            doubt: Doubt::NONE,
         };
         attempt.round.deadline = attempt.deadline(config, now);
         attempt
@@ -228,6 +237,14 @@ impl Attempt {
         }
     }
 
+    /// R23: counts an acceptance as unknown, because the node has restarted since.
+    pub(crate) const fn drop_vote(&mut self, node: NodeId) {
+        if self.round.tally.accepted.contains(node) {
+            self.round.tally.accepted.remove(node);
+            self.round.tally.unknown.insert(node);
+        }
+    }
+
     /// Returns the nodes that accepted, and have not since reported that the token is gone.
     pub(crate) const fn holding(&self) -> NodeSet {
         self.round.tally.accepted.minus(self.sealing.rejected)
@@ -235,7 +252,12 @@ impl Attempt {
 
     /// R8: decides as soon as the outcome and its cause are certain, and at the latest at the
     /// deadline.
-    pub(crate) fn decide(&mut self, config: &Config, now: Instant) -> Decision {
+    pub(crate) fn decide(
+        &mut self,
+        config: &Config,
+        now: Instant,
+        unresponsive: NodeSet,
+    ) -> Decision {
         self.round.expire(now);
         self.sealing.expire(now);
         if self.token.is_shared() {
@@ -244,7 +266,19 @@ impl Attempt {
 
         // R2: compare with `<`, because exactly at `limit` too little validity is left.
         let in_time = now < self.limit(config);
-        match self.verdict(config.quorum()) {
+        let verdict = self.verdict(config.quorum());
+        if verdict == Verdict::Won && in_time && self.grant != Grant::Vetoed {
+            let tally = Tally { accepted: self.holding(), ..self.round.tally };
+            let pending = self.round.pending().minus(unresponsive);
+            match self.doubt.judge(config.quorum(), &tally, pending) {
+                Ruling::Counts => {}
+                Ruling::Pending => return Decision::Pending,
+                Ruling::Vetoed => self.grant = Grant::Vetoed,
+                Ruling::Postponed => return Decision::Postponed,
+            }
+        }
+
+        match verdict {
             Verdict::Won if in_time && self.grant == Grant::Immediate => {
                 Decision::Won { fence: self.fence() }
             }
@@ -347,7 +381,7 @@ impl Attempt {
     }
 
     /// Returns `true` for a split vote: some nodes rejected and others accepted, but the
-    /// acceptances are too few or were vetoed (R20). The lock may then have no owner, because
+    /// acceptances are too few or were vetoed (R20, R23). The lock may then have no owner, because
     /// several clients tried concurrently and none got a majority (R8).
     pub(crate) const fn is_split(&self, quorum: Quorum) -> bool {
         let Tally { accepted, rejected, .. } = self.round.tally;

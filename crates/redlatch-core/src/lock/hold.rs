@@ -7,8 +7,9 @@ use crate::command::{Command, CommandId, Kind, Op, Reply};
 use crate::config::Config;
 use crate::event::{Event, Loss};
 use crate::lease::{Fence, Lease, Promises, Token, Ttl};
-use crate::quorum::{NodeSet, Tally, Verdict, Vote};
+use crate::quorum::{NodeId, NodeSet, Tally, Verdict, Vote};
 use crate::renewal::{self, Heartbeats};
+use crate::restarts;
 use crate::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -33,6 +34,10 @@ pub(crate) struct Hold {
     /// repairs (R22). Each extension postpones the timer's renewal, which might otherwise never
     /// come. `Instant::MAX` for a lock that makes no repairs.
     renewal_due_at: Instant,
+    /// Set from a node's restart until a majority has accepted an extension. Meanwhile, a failed
+    /// extension is retried soon (R23). The instant is when the next failure is reported, so that
+    /// the application hears of no more failures than without the restart.
+    after_restart: Option<Instant>,
 }
 
 /// The latest extension that `extend_for` has requested with a ttl longer than the lock's.
@@ -48,6 +53,8 @@ struct LongExtension {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Extension {
     Idle,
+    /// As `Idle`, but not even a restart starts an extension.
+    Stopped,
     /// The next extension starts at this instant.
     Due(Instant),
     /// As `Due`, but only the heartbeats need this extension so soon.
@@ -119,6 +126,7 @@ impl Hold {
             long: None,
             repairs: Repairs::default(),
             renewal_due_at: Instant::MAX,
+            after_restart: None,
         };
         if hold.makes_repairs(config) {
             hold.renewal_due_at = renewal::after(now, config.validity_nanos());
@@ -181,7 +189,7 @@ impl Hold {
     pub(crate) const fn has_commands(&self) -> bool {
         match &self.extension {
             Extension::Running(round) => !round.unsent.is_empty(),
-            Extension::Idle | Extension::Due(_) | Extension::Heartbeat(_) => {
+            Extension::Idle | Extension::Stopped | Extension::Due(_) | Extension::Heartbeat(_) => {
                 !self.repairs.due().intersection(self.rejected).is_empty()
             }
         }
@@ -216,7 +224,7 @@ impl Hold {
     /// Returns the hold's next timer deadline.
     pub(crate) fn timeout(&self, config: &Config) -> Instant {
         let extension = match &self.extension {
-            Extension::Idle => Instant::MAX,
+            Extension::Idle | Extension::Stopped => Instant::MAX,
             Extension::Due(at) | Extension::Heartbeat(at) => *at,
             Extension::Running(round) => round.deadline,
         };
@@ -226,6 +234,10 @@ impl Hold {
     /// Starts an extension, unless one is in flight. `is_due` means that the timer starts it,
     /// rather than the application.
     pub(crate) fn extend(&mut self, config: &Config, now: Instant, number: u32, is_due: bool) {
+        if !is_due && let Some(report_at) = &mut self.after_restart {
+            // The application waits for the result.
+            *report_at = now;
+        }
         if matches!(self.extension, Extension::Running(_)) {
             return;
         }
@@ -302,7 +314,28 @@ impl Hold {
     /// the next, so renewal stops.
     pub(crate) const fn stop_renewing(&mut self) {
         self.repairs.stop();
-        self.extension = Extension::Idle;
+        self.extension = Extension::Stopped;
+    }
+
+    /// Returns the nodes whose restart makes this hold renew: those with a promise beyond `now`.
+    pub(crate) fn watched(&self, config: &Config, now: Instant) -> NodeSet {
+        let renews = config.renewal().is_some() && self.extension != Extension::Stopped;
+        self.sent_to.iter().filter(|node| renews && self.promises.of(*node) > now).collect()
+    }
+
+    /// R23: makes a renewal due, because `node` has restarted.
+    pub(crate) fn on_restart(&mut self, config: &Config, now: Instant, node: NodeId) {
+        if !self.watched(config, now).contains(node) {
+            return;
+        }
+
+        self.after_restart.get_or_insert(match self.extension {
+            Extension::Idle | Extension::Stopped => Instant::MAX,
+            Extension::Due(at) | Extension::Heartbeat(at) => at,
+            Extension::Running(_) => now,
+        });
+        // Abandon a round in flight, in which the node may have voted before its restart.
+        self.extension = Extension::Due(now);
     }
 
     /// Returns `true` if the next extension is due.
@@ -403,13 +436,35 @@ impl Hold {
                 if let Some(long) = &mut self.long {
                     long.is_pending = false;
                 }
+                self.after_restart = None;
                 self.repairs.on_won();
                 self.end_probation(config);
                 self.schedule_renewal(config, now);
                 Some(Event::Extended(self.lease(config)))
             }
-            Verdict::Failed => Some(self.missed(config, now, tally)),
+            Verdict::Failed => {
+                let event = self.missed(config, now, tally);
+                let is_reported = self.after_restart.is_none_or(|at| now >= at);
+                self.hasten_retry(now, is_reported);
+                is_reported.then_some(event)
+            }
         }
+    }
+
+    /// R23: retries a failed extension soon after a restart. The server may be loading a snapshot,
+    /// and the grace begins as soon as it has finished.
+    fn hasten_retry(&mut self, now: Instant, was_reported: bool) {
+        let Some(report_at) = &mut self.after_restart else { return };
+        let usual = match self.extension {
+            Extension::Due(at) | Extension::Heartbeat(at) => at,
+            Extension::Idle | Extension::Stopped | Extension::Running(_) => Instant::MAX,
+        };
+
+        if was_reported {
+            *report_at = usual;
+        }
+        self.extension =
+            Extension::Due(usual.min(restarts::renew_again_at(now, &self.token.nonce())));
     }
 
     /// R10: an extension that misses its majority leaves the lease unchanged, and schedules a

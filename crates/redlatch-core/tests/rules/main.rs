@@ -1,4 +1,4 @@
-//! Tests the protocol's rules, R1 to R22, through the public API. The modules follow the life cycle
+//! Tests the protocol's rules, R1 to R23, through the public API. The modules follow the life cycle
 //! of a lock. The stories in `tests/transcripts` are not repeated here.
 
 mod acquire;
@@ -13,6 +13,7 @@ mod poller;
 mod queue;
 mod release;
 mod repair;
+mod restarts;
 mod retry;
 mod session;
 mod shared;

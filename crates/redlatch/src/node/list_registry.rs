@@ -25,7 +25,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(25);
 pub(crate) struct ListRegistry {
     pub(crate) nodes: Arc<[Arc<Node>]>,
     pub(crate) quorum: Quorum,
-    pub(crate) list: Mutex<NodeList>,
+    pub(crate) list: Arc<Mutex<NodeList>>,
     pub(crate) key: Vec<u8>,
     /// Zero if there is no restart guard.
     pub(crate) restart_guard: Duration,

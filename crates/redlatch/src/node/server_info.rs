@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use redis::Value;
+use redlatch_core::ServerStart;
 use redlatch_core::internal::lists::server_id;
 use redlatch_core::wire::Compare;
 use redlatch_types::redact;
@@ -78,6 +79,11 @@ impl ServerInfo {
 
     pub(crate) fn run_id(&self) -> Option<&str> {
         self.only()?.run_id()
+    }
+
+    pub(crate) fn start(&self) -> Option<ServerStart> {
+        let it = self.only()?;
+        ServerStart::of(it.server.as_bytes(), it.persistence.as_bytes())
     }
 
     pub(crate) const fn server_count(&self) -> usize {

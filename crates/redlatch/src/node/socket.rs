@@ -280,6 +280,7 @@ impl Shared {
         for recipient in waiting {
             self.deliver(recipient, Err(error.clone()));
         }
+        let _closed = self.inbox.send(Message::Disconnected);
     }
 
     /// Waits until the socket is writable, and sends the unsent bytes.
