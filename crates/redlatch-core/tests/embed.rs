@@ -1,5 +1,8 @@
 //! The sans-IO client, which consumes and produces bytes. The simulator runs it under faults.
 
+#[path = "embed/restarts.rs"]
+mod restarts;
+
 use std::iter::from_fn;
 use std::time::Duration;
 
@@ -12,6 +15,8 @@ use redlatch_core::{Cause, Config, Event, Instant, Quorum, Released, Renewal, Re
 const NOW: Instant = Instant::from_nanos(1);
 const WALL: Duration = Duration::from_secs(1_800_000_000);
 const GRANT: &[u8] = b"*2\r\n:1\r\n:1800000000000000\r\n";
+/// The replies to the `INFO` commands of a new connection, from a server that shows nothing.
+const NO_INFO: &[u8] = b"$0\r\n\r\n$0\r\n\r\n";
 
 fn config(nodes: usize) -> Config {
     let ttl = Ttl::from_millis(10_000).expect("a ttl");
@@ -56,7 +61,7 @@ fn commands_wait_for_the_login_and_the_database_of_the_url() {
         let (id, to) = connect(&mut endpoint);
         assert_eq!((&*to, &*sent(&mut endpoint)), (address, handshake));
         endpoint.handle_bytes(NOW, id, &b"+OK\r\n".repeat(answers));
-        assert!(sent(&mut endpoint).starts_with("EVALSHA"));
+        assert!(sent(&mut endpoint).starts_with("INFO server INFO persistence EVALSHA"));
     }
 }
 
@@ -187,7 +192,7 @@ fn a_request_falls_back_to_the_text_and_counts_once() {
 fn a_loss_that_was_seen_stays_a_loss() {
     let (mut endpoint, lock) = acquiring("a:1", config(1));
     let (id, _) = connect(&mut endpoint);
-    endpoint.handle_bytes(NOW, id, GRANT);
+    endpoint.handle_bytes(NOW, id, &[NO_INFO, GRANT].concat());
     let end = endpoint.outcome(lock).expect("an outcome").expect("a lease").valid_until;
     let before = end.saturating_sub(Duration::from_millis(1));
     endpoint.extend(before, lock);
@@ -232,9 +237,9 @@ fn a_late_answer_does_not_count_for_another_endpoint() {
     let lock = second.acquire(NOW, "other", config(1), [0xcd; 16], WALL).expect("a name");
     let (own, _) = connect(&mut second);
 
-    second.handle_bytes(NOW, connect(&mut first).0, GRANT);
+    second.handle_bytes(NOW, connect(&mut first).0, &[NO_INFO, GRANT].concat());
     assert_eq!(second.outcome(lock), None);
-    second.handle_bytes(NOW, own, GRANT);
+    second.handle_bytes(NOW, own, &[NO_INFO, GRANT].concat());
     assert!(matches!(second.outcome(lock), Some(Ok(_))));
 }
 
@@ -267,7 +272,7 @@ fn a_release_takes_the_connection_that_has_answered() {
     endpoint.handle_timeout(after(600));
     assert_ne!(connect(&mut endpoint).0, first);
     sent(&mut endpoint);
-    endpoint.handle_bytes(after(600), first, GRANT);
+    endpoint.handle_bytes(after(600), first, &[NO_INFO, GRANT].concat());
     assert!(matches!(endpoint.poll_action(), Some(Action::Send(id, _)) if id == first));
 }
 
@@ -445,6 +450,7 @@ fn serve(endpoint: &mut Endpoint, now: Instant, error: impl Fn(ConnectionId) -> 
 
         let is_acquire = bytes.windows(40).any(|it| it == ACQUIRE.sha1.as_bytes());
         let answer = match (error(id), is_acquire) {
+            _ if bytes.starts_with(b"*2\r\n$4\r\nINFO") => NO_INFO,
             (true, _) => b"-READONLY You can't write against a read only replica.\r\n",
             (false, true) => GRANT,
             (false, false) => b"*1\r\n:1\r\n",
@@ -488,7 +494,7 @@ fn a_former_primary_is_left_once_it_has_answered() {
     let Some(Action::Connect(former, _)) = endpoint.poll_action() else { panic!() };
     from_fn(|| endpoint.poll_action()).for_each(drop);
 
-    endpoint.handle_bytes(after(1), former, b"-READONLY\r\n");
+    endpoint.handle_bytes(after(1), former, &[NO_INFO, b"-READONLY\r\n"].concat());
     let next = begin_job(&mut endpoint, 2);
     assert_eq!(serve(&mut endpoint, after(2), |id| id == former), 1);
     endpoint.handle_bytes(after(2), former, GRANT);
@@ -621,7 +627,13 @@ fn a_repeated_release_reports_a_loss_only_if_the_first_has_not_left() {
 
         endpoint.handle_timeout(after(50));
         let Some(Action::Connect(id, _)) = endpoint.poll_action() else { panic!("no reminder") };
-        endpoint.handle_bytes(after(50), id, format!("{handshake}*1\r\n:0\r\n").as_bytes());
+        // A connection that fails after its handshake may have been closed on `INFO`.
+        let info = if handshake.is_empty() { b"" } else { NO_INFO };
+        endpoint.handle_bytes(
+            after(50),
+            id,
+            &[handshake.as_bytes(), info, b"*1\r\n:0\r\n"].concat(),
+        );
         assert_eq!(endpoint.poll_event(), Some((lock, Event::Released(Released::Confirmed))));
         assert_eq!(endpoint.was_lost_before_release(lock), !handshake.is_empty());
     }
@@ -661,7 +673,7 @@ proptest! {
     #[test]
     fn any_split_of_any_bytes_gives_the_same_result(
         parts in prop::collection::vec(prop_oneof![
-            4 => prop::sample::select(vec![GRANT, b"+OK\r\n", b"-NOSCRIPT\r\n", b"*2\r\n", b":0\r\n"]).prop_map(Vec::from),
+            4 => prop::sample::select(vec![GRANT, NO_INFO, b"+OK\r\n", b"-NOSCRIPT\r\n", b"*2\r\n", b":0\r\n"]).prop_map(Vec::from),
             1 => any::<Vec<u8>>(),
             1 => Just(vec![b'-'; 5_000]),
         ], 0..6),

@@ -5,3 +5,4 @@ mod lists;
 mod loss;
 mod nodes;
 mod restart_guard;
+mod restarts;
