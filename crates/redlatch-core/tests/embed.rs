@@ -284,6 +284,7 @@ fn a_release_that_could_overtake_its_acquire_also_follows_it() {
 
     endpoint.handle_timeout(after(600));
     let (second, _) = connect(&mut endpoint);
+    let _info = endpoint.poll_action();
     let Some(Action::Send(id, release)) = endpoint.poll_action() else { panic!("no release") };
     assert_eq!(id, second);
     assert_eq!(endpoint.poll_action(), Some(Action::Send(first, release)));
@@ -627,12 +628,10 @@ fn a_repeated_release_reports_a_loss_only_if_the_first_has_not_left() {
 
         endpoint.handle_timeout(after(50));
         let Some(Action::Connect(id, _)) = endpoint.poll_action() else { panic!("no reminder") };
-        // A connection that fails after its handshake may have been closed on `INFO`.
-        let info = if handshake.is_empty() { b"" } else { NO_INFO };
         endpoint.handle_bytes(
             after(50),
             id,
-            &[handshake.as_bytes(), info, b"*1\r\n:0\r\n"].concat(),
+            &[handshake.as_bytes(), NO_INFO, b"*1\r\n:0\r\n"].concat(),
         );
         assert_eq!(endpoint.poll_event(), Some((lock, Event::Released(Released::Confirmed))));
         assert_eq!(endpoint.was_lost_before_release(lock), !handshake.is_empty());

@@ -51,6 +51,7 @@ pub(super) struct Pending {
     /// A second, identical release that was merged into this request instead of being sent. This
     /// request's reply completes both.
     pub(super) merged: Option<CommandId>,
+    pub(super) is_replayed: bool,
 }
 
 impl Pending {
@@ -114,8 +115,12 @@ impl Requests {
         self.unsent.push_back(id);
     }
 
-    pub(super) fn send_again(&mut self, id: RequestId) {
-        self.unsent.push_back(id);
+    /// Sends a request again, which may already have run.
+    pub(super) fn replay(&mut self, id: RequestId) {
+        if let Some(request) = self.nodes.iter_mut().find_map(|node| node.pending.get_mut(&id.0)) {
+            request.is_replayed = true;
+            self.unsent.push_back(id);
+        }
     }
 
     pub(super) fn pop_unsent(&mut self) -> Option<RequestId> {

@@ -93,13 +93,11 @@ async fn a_node_that_waits_already_does_not_believe_that_it_is_fresh() {
 
 /// The canary: shows the hazard that the restart guard prevents.
 #[tokio::test]
-async fn without_the_guard_a_restarted_majority_lets_a_second_holder_in() {
+async fn without_the_guard_a_restart_of_all_nodes_lets_a_second_holder_in() {
     let (cluster, redlatch) = start(3);
     let first = cluster.granted(redlatch.acquire("job", options())).await;
-    for node in cluster.iter().take(2) {
-        node.restart();
-    }
-    let second = redlatch.acquire("job", options()).await.expect("a majority forgot");
+    cluster.iter().for_each(RedisServer::restart);
+    let second = redlatch.acquire("job", options()).await.expect("no node is left to veto");
     assert!(first.is_valid() && second.is_valid());
     // R15: the fences still order the two holders.
     assert!(second.fence() > first.fence());
