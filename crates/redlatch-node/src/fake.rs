@@ -165,6 +165,10 @@ impl Behavior {
                 let holder = Value::Bytes(STRANGER.to_hex().to_vec());
                 return Ok(Value::Array(vec![holder, Value::Int(left), Value::Int(0)]));
             }
+            // Hide that the node has no append-only file, or the client would warn of that.
+            (_, Command::Info) => {
+                return Ok(Value::Bytes(node.info(now).replace("aof_enabled:0\r\n", "").into()));
+            }
             // The stranger is alive, so it keeps renewing the lock of its job.
             (_, Command::Inspect { names, .. }) if holds(node, now, &STRANGER, names) => {
                 let key = Key { token: STRANGER, expires_at: now + Ttl::LIMIT.millis() };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redlatch_core::internal::names::{ALONE, JOIN, TURN};
 use redlatch_core::internal::wire::{MARKER, batch};
-use redlatch_core::{Fence, Op, Reply, Standing, Token};
+use redlatch_core::{Fence, Op, Reply, Standing, Token, Ttl};
 
 use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry};
 use crate::command::{Command, GuardArgs, Value, wants_hints};
@@ -21,14 +21,23 @@ const WAITERS: usize = 128;
 /// The maximum number of readers of one lock. Further readers wait.
 const READERS: usize = 256;
 
+/// The uptime of a node that has no start. It exceeds any ttl, so that no client doubts the node
+/// (R23), whatever its clock shows.
+const ENDLESS_UPTIME_SECONDS: u64 = 2 * Ttl::LIMIT.millis() / 1_000;
+
+const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+
 type Cell = cell::Cell<WAITERS>;
 
 /// A model of a Redis server, limited to the behavior that Redlatch's clients can observe.
 ///
-/// A clone is a snapshot, such as the one that a server loads after a crash.
+/// A clone is a snapshot, such as the one that a server loads after a crash: see
+/// [`restart_at`](Self::restart_at).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     run_id: u64,
+    /// `None` if the node has always been running.
+    start: Option<Start>,
     /// The restart guards. Each application has its own, stored under the name of its marker key.
     guards: Keys<Guard>,
     locks: Keys<Key>,
@@ -38,15 +47,27 @@ pub struct Node {
     readers: Keys<Readers<READERS>>,
 }
 
+/// The start of a server process, and the snapshot that it has loaded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Start {
+    at: WallMillis,
+    /// `None` if loading takes no time, so that a backward clock jump cannot begin it.
+    loads_until: Option<WallMillis>,
+    keys_loaded: usize,
+    keys_expired: usize,
+}
+
 /// Redis keys of one type. Each value carries its own expiry.
 type Keys<T> = HashMap<Box<[u8]>, T>;
 
 impl Node {
-    /// Creates an empty node whose process has this `run_id`, which must not be 0.
+    /// Creates an empty node whose process has this `run_id`, which must not be 0. The node has
+    /// always been running, so no client suspects it of having lost a lock.
     #[must_use]
     pub fn new(run_id: u64) -> Self {
         Self {
             run_id,
+            start: None,
             guards: Keys::new(),
             locks: Keys::new(),
             fences: Keys::new(),
@@ -55,14 +76,37 @@ impl Node {
         }
     }
 
-    /// Gives the node another `run_id`, as each start of a Redis process does.
+    /// Gives the node another `run_id`, as each start of a Redis process does. Its uptime goes on;
+    /// [`restart_at`](Self::restart_at) resets that too.
     pub fn restart(&mut self, run_id: u64) {
         self.run_id = run_id;
     }
 
+    /// Starts another server process at `now`, which loads the node's data as its snapshot. For the
+    /// time of `loading`, it replies `LOADING` to all but `INFO` and a connection's setup.
+    ///
+    /// To restart without data, [`flush`](Self::flush) the node first. To lose only the latest
+    /// changes, restart an earlier clone.
+    pub fn restart_at(&mut self, now: WallMillis, run_id: u64, loading: Duration) {
+        let locks = self.locks.values().map(|key| key.expires_at);
+        let expiries = locks.chain(self.fences.values().map(|(_, expires_at)| *expires_at));
+        let keys_expired = expiries.filter(|at| *at < now).count();
+        let own_keys = self.fences.len() + self.queues.len() + self.readers.len();
+        let keys_loaded = self.locks.len() + own_keys + self.guards.len() - keys_expired;
+
+        let loading_ms = u64::try_from(loading.as_millis()).unwrap_or(u64::MAX);
+        let loads_until = (loading_ms > 0).then(|| now.saturating_add(loading_ms));
+        self.start = Some(Start { at: now, loads_until, keys_loaded, keys_expired });
+        self.run_id = run_id;
+    }
+
+    fn is_loading(&self, now: WallMillis) -> bool {
+        self.start.and_then(|start| start.loads_until).is_some_and(|until| now < until)
+    }
+
     /// Deletes all data, as `FLUSHALL` does.
     pub fn flush(&mut self) {
-        *self = Self::new(self.run_id);
+        *self = Self { start: self.start, ..Self::new(self.run_id) };
     }
 
     /// Returns the value and the expiry of a lock key.
@@ -93,6 +137,9 @@ impl Node {
     /// `notify` stands in for `PUBLISH`. A release calls it for one waiter after another, until a
     /// notification is delivered.
     pub fn execute(&mut self, now: WallMillis, args: &[&[u8]], notify: Notify<'_>) -> Value {
+        if self.is_loading(now) && Command::parse(args).is_err() {
+            return Value::Error(LOADING.to_owned());
+        }
         if let [b"MGET", names @ ..] = args {
             let token = |key: Key| Value::Bytes(key.token.to_hex().into());
             let values = names.iter().map(|name| self.key(now, name).map_or(Value::Nil, token));
@@ -192,6 +239,10 @@ impl Node {
 
     /// Runs one command like [`execute`](Self::execute), but without hints in the reply.
     pub fn run(&mut self, now: WallMillis, command: &Command<'_>, notify: Notify<'_>) -> Value {
+        if self.is_loading(now) && !matches!(command, Command::Info | Command::Prepare) {
+            return Value::Error(LOADING.to_owned());
+        }
+
         match command {
             Command::Op { op, names, own_keys, retention_ms, guard } => {
                 if let Op::Acquire { ttl, .. } | Op::Repair { ttl, .. } = op
@@ -233,7 +284,7 @@ impl Node {
                 let key = self.read_key(now, name);
                 Value::Int(key.map_or(-2, |key| signed(key.expires_at - now)))
             }
-            Command::Info => Value::Bytes(self.info().into_bytes()),
+            Command::Info => Value::Bytes(self.info(now).into_bytes()),
             Command::Ping => Value::Status("PONG"),
             Command::Prepare => Value::Status("OK"),
         }
@@ -326,10 +377,24 @@ impl Node {
         self.fences.get(fence).filter(|(_, expires_at)| now <= *expires_at).map_or(0, |it| it.0)
     }
 
-    fn info(&self) -> String {
+    /// Returns the fields of `INFO` that clients read, from all sections.
+    pub(crate) fn info(&self, now: WallMillis) -> String {
+        // As in Redis, the uptime is the difference of two times that are rounded down to seconds.
+        let uptime = |start: Start| (now / 1_000).saturating_sub(start.at / 1_000);
+        let is_loading = self.is_loading(now);
+        let loaded = self.start.filter(|_| !is_loading).unwrap_or_default();
+
         format!(
-            "redis_version:7.2.0\r\nredis_mode:standalone\r\nrun_id:{:040x}\r\nrole:master\r\nmaxmemory:0\r\n",
-            self.run_id
+            "redis_version:7.2.0\r\nredis_mode:standalone\r\nrun_id:{:040x}\r\n\
+             server_time_usec:{}\r\nuptime_in_seconds:{}\r\nrole:master\r\nmaxmemory:0\r\n\
+             loading:{}\r\nrdb_last_load_keys_expired:{}\r\nrdb_last_load_keys_loaded:{}\r\n\
+             aof_enabled:0\r\n",
+            self.run_id,
+            now.saturating_mul(1_000),
+            self.start.map_or(ENDLESS_UPTIME_SECONDS, uptime),
+            u8::from(is_loading),
+            loaded.keys_expired,
+            loaded.keys_loaded,
         )
     }
 }

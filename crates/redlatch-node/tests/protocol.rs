@@ -320,3 +320,37 @@ fn readers_do_not_share_a_fence_that_a_writer_has_sealed() {
     assert_eq!(run(NOW + 10, seal), granted(FENCE));
     assert_eq!(run(NOW + 20, read), granted(FENCE + 1));
 }
+
+#[test]
+fn info_shows_the_uptime_the_loading_and_the_snapshot() {
+    use std::time::Duration;
+
+    use redlatch_node::{Node, Value};
+
+    fn run(node: &mut Node, now: u64, command: &str) -> String {
+        let args: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+        let reply: Value = node.execute(now, &args, &mut no_listener);
+        String::from_utf8(reply.encode()).expect("text")
+    }
+    let shows = |node: &mut Node, now, fields: &str| {
+        let info = run(node, now, "INFO");
+        assert!(fields.split(' ').all(|it| info.lines().any(|line| line == it)), "{info}");
+    };
+
+    let (mut node, token) = (Node::new(1), "a".repeat(40));
+    run(&mut node, 1_000, &format!("SET brief {token} NX PX 100"));
+    run(&mut node, 1_000, &format!("SET long {token} NX PX 60000"));
+    node.restart_at(1_900, 2, Duration::from_secs(1));
+
+    shows(&mut node, 2_000, "uptime_in_seconds:1 server_time_usec:2000000 loading:1");
+    for command in ["PTTL long", "MGET long", "PING"] {
+        assert!(run(&mut node, 2_899, command).starts_with("-LOADING "), "{command}");
+    }
+    shows(&mut node, 2_900, "loading:0 rdb_last_load_keys_loaded:1 rdb_last_load_keys_expired:1");
+    assert_eq!(run(&mut node, 2_900, "PTTL long"), ":58100\r\n");
+
+    node.flush();
+    shows(&mut node, 5_000, "uptime_in_seconds:4 rdb_last_load_keys_loaded:1");
+    node.restart_at(5_000, 3, Duration::ZERO);
+    shows(&mut node, 5_000, "uptime_in_seconds:0 loading:0 rdb_last_load_keys_loaded:0");
+}

@@ -169,7 +169,7 @@ impl Machine {
             Keep::Nothing => self.data.flush(),
         }
 
-        self.data.restart(random_run_id());
+        self.data.restart_at(self.now(), random_run_id(), Duration::ZERO);
         self.subscriptions.clear();
         self.state = State::Serving;
     }
@@ -214,11 +214,6 @@ impl Machine {
                 let micros = self.clock.read(self.elapsed_nanos()) / NANOS_PER_MICRO;
                 let parts = [micros / MICROS_PER_SECOND, micros % MICROS_PER_SECOND];
                 Some(Value::Array(parts.map(|part| Value::Bytes(part.to_string().into())).into()))
-            }
-            [command, section]
-                if command.eq_ignore_ascii_case(b"INFO") && *section == b"persistence" =>
-            {
-                Some(Value::Bytes(b"aof_enabled:0\r\n".to_vec()))
             }
             _ => None,
         }
