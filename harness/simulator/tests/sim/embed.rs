@@ -8,7 +8,7 @@ use redlatch_core::internal::Waiting;
 use redlatch_core::internal::names::{JOIN, TURN};
 use redlatch_core::{Config, Event, Instant, Lease, Op, Reply, Standing, Token};
 use redlatch_node::internal::{Cell, Command, Readers, correct_proposal, encode, resp};
-use redlatch_node::{Nonce, Notify, Value, WallMillis};
+use redlatch_node::{Nonce, Notify, Value, WallMillis, no_listener};
 use redlatch_simulator::check::{Invariant, Invariants};
 use redlatch_simulator::history::RequestKind;
 use redlatch_simulator::internal::Campaign;
@@ -207,6 +207,9 @@ struct Stream {
     number: u32,
     sent: u32,
     answered: u32,
+    /// The replies to `INFO` that are still to arrive. The simulator's network has no message for
+    /// them, so they travel with the connection's first reply.
+    info: Vec<u8>,
 }
 
 impl Driver {
@@ -243,11 +246,16 @@ impl Driver {
                     number: self.opened,
                     sent: 0,
                     answered: 0,
+                    info: Vec::new(),
                 });
             }
             Action::Send(id, bytes) => {
                 let args = resp::arguments(&bytes).expect("a command");
-                let Ok(Command::Op { mut op, .. }) = Command::parse(&args) else { panic!("no op") };
+                let mut op = match Command::parse(&args) {
+                    Ok(Command::Op { op, .. }) => op,
+                    Ok(Command::Info) => return self.run_info(id, &bytes),
+                    other => panic!("{other:?}"),
+                };
                 self.restore(op.token_mut());
                 let stream = self.streams.iter_mut().find(|it| it.id == id).expect("it is open");
                 let (connection, number) = (stream.number, stream.sent);
@@ -255,6 +263,17 @@ impl Driver {
                 stream.sent += 1;
             }
             Action::Close(id) => self.streams.retain(|it| it.id != id),
+        }
+    }
+
+    /// Runs `INFO` on a server that never restarts. This simulator quarantines a restarted node.
+    fn run_info(&mut self, id: ConnectionId, mut commands: &[u8]) {
+        let stream = self.streams.iter_mut().find(|it| it.id == id).expect("it is open");
+        let mut server = redlatch_node::Node::new(id.node() as u64 + 1);
+        while let Some(frame) = resp::frame(&mut commands).expect("commands") {
+            let args = resp::arguments(frame).expect("a command");
+            assert_eq!(args[0], b"INFO");
+            stream.info.extend(server.execute(0, &args, &mut no_listener).encode());
         }
     }
 
@@ -272,6 +291,7 @@ impl Driver {
         if self.shifts && sent.asked() == RequestKind::Acquire {
             bytes = self.previous.replace(bytes.clone()).unwrap_or(bytes);
         }
+        bytes.splice(..0, stream.info.drain(..));
         bytes.chunks(7).for_each(|piece| endpoint.handle_bytes(self.now, stream.id, piece));
         Some(())
     }

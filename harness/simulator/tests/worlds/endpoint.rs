@@ -520,7 +520,7 @@ impl World {
             kernel: Kernel::new(seed),
             endpoints: [(); 2]
                 .map(|()| Endpoint::new(&urls).expect("nodes").with_max_idle(load.max_idle)),
-            nodes: urls.iter().map(|_| (Node::new(1), 0)).collect(),
+            nodes: (1..=load.nodes as u64).map(|run_id| (Node::new(run_id), 0)).collect(),
             connections: BTreeSet::new(),
             links: BTreeMap::new(),
             faults: BTreeMap::new(),
@@ -615,7 +615,8 @@ impl World {
             Own::Command(route, node, args) => {
                 let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
                 let link = if let Route::Stream(id) = route { self.links.get(&id) } else { None };
-                let replica = link.filter(|it| it.is_read_only && args[0] != b"SELECT");
+                let is_write = !matches!(args[0], b"SELECT" | b"INFO");
+                let replica = link.filter(|it| it.is_read_only && is_write);
                 let value = if let Some(link) = replica {
                     if link.stalled_acquires.iter().any(|(_, name)| name == args[3]) {
                         self.cut_off.insert((node, args[3].into()));
