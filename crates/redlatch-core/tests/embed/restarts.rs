@@ -1,6 +1,5 @@
 //! R23 on byte streams, with a driver that has no duty for it.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
@@ -25,14 +24,14 @@ struct World {
     endpoint: Endpoint,
     server: Server,
     now: Instant,
-    open: HashSet<ConnectionId>,
+    open: Vec<ConnectionId>,
     connections: usize,
     infos: usize,
 }
 
 impl World {
     fn of(server: Server, endpoint: Endpoint) -> Self {
-        Self { endpoint, server, now: NOW, open: HashSet::new(), connections: 0, infos: 0 }
+        Self { endpoint, server, now: NOW, open: Vec::new(), connections: 0, infos: 0 }
     }
 
     fn new(server: Server) -> Self {
@@ -81,12 +80,12 @@ impl World {
                     if self.server == Server::Down {
                         self.endpoint.handle_closed(self.now, id, "refused");
                     } else {
-                        self.open.insert(id);
+                        self.open.push(id);
                     }
                 }
                 Action::Send(id, bytes) if self.open.contains(&id) => self.reply(id, &bytes),
                 Action::Send(..) => {}
-                Action::Close(id) => drop(self.open.remove(&id)),
+                Action::Close(id) => self.open.retain(|it| *it != id),
             }
         }
     }
@@ -102,7 +101,7 @@ impl World {
                 Server::WrongPassword => b"-WRONGPASS no\r\n".into(),
                 _ if command.contains("AUTH") => b"+OK\r\n".into(),
                 Server::Closes if is_info => {
-                    self.open.remove(&id);
+                    self.open.retain(|it| *it != id);
                     return self.endpoint.handle_closed(self.now, id, "closed");
                 }
                 Server::Refuses if is_info => b"-NOPERM no permissions for 'info'\r\n".into(),
@@ -112,7 +111,9 @@ impl World {
                 }
                 _ if command.contains(ACQUIRE.sha1) => GRANT.into(),
                 Server::Up(2..) if command.contains(EXTEND.sha1) => b"*1\r\n:0\r\n".into(),
-                _ => b"*1\r\n:1\r\n".to_vec(),
+                Server::Up(_) | Server::Down | Server::Refuses | Server::Closes => {
+                    b"*1\r\n:1\r\n".to_vec()
+                }
             };
             self.endpoint.handle_bytes(self.now, id, &reply);
         }
