@@ -90,10 +90,21 @@ impl ServerStart {
     pub const fn behind_sentinels(self) -> Self {
         Self { has_sentinels: true, ..self }
     }
+
+    /// Adds the time that has `elapsed` since `INFO` was read. A client needs this if it joins a
+    /// connection that another client has opened.
+    #[must_use]
+    pub const fn aged(self, elapsed: Duration) -> Self {
+        Self { uptime_nanos: self.uptime_nanos.saturating_add(nanos(elapsed)), ..self }
+    }
 }
 
+/// Reads a field's digits by hand, because `str::parse` adds 1 kB to the npm package's module.
 fn number(section: &[u8], name: &'static [u8]) -> Option<u64> {
-    str::from_utf8(field(section, name)?).ok()?.parse().ok()
+    let digits = field(section, name).filter(|digits| !digits.is_empty())?;
+    digits.iter().try_fold(0_u64, |number, digit| {
+        number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
+    })
 }
 
 /// The reason why an attempt has failed although a majority has accepted it: that majority needs a
