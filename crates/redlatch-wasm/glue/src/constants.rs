@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redlatch_core::internal::recipes::{self, lead, mark, once, revoke, semaphore};
 use redlatch_core::internal::wire::{self, batch};
-use redlatch_core::internal::{connecting, inspection, lists, load, names, settings};
+use redlatch_core::internal::{connecting, inspection, lists, load, names, restarts, settings};
 use redlatch_core::wire::{Script, ScriptCall};
 use redlatch_core::{MAX_NODES, Retry, Ttl};
 
@@ -37,6 +37,7 @@ pub(crate) fn source() -> String {
             PIPELINE_PAUSE SWEEP_INTERVAL WAITING_TRIPS;
         inspection: FOREIGN_HOLDER FOREIGN_TEXT LATE_TEXT QUARANTINE_TEXT RECORD_HOLDER RECORD_TEXT
             WRONG_TYPE;
+        restarts: VETO_ADVICE VETO_TEXT;
         recipes: NOT_SHARED QUOTA_WORDS;
         connecting: CHECK_NAME CHECK_NETWORK CONNECTION_STRING OMIT_USER TRY_TLS TRY_WITHOUT_TLS
             TURNS_TLS_ON USE_SENTINELS WITHOUT_TLS WORKER_CLUSTER WORKER_HELD_IDLE WORKER_IDLE
@@ -64,6 +65,7 @@ pub(crate) fn source() -> String {
         ("MAX_NODES", MAX_NODES.literal()),
         ("LISTS_TIMEOUT", lists::TIMEOUT.literal()),
         ("LISTS_GRACE", lists::GRACE.literal()),
+        ("RESTART_GRACE", restarts::GRACE.literal()),
         ("BATCH_TEXT", wire::BATCH.text.literal()),
         ("BATCH_KINDS", batch::KINDS.literal()),
     ];

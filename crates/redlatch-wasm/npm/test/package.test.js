@@ -189,10 +189,10 @@ test("both forms of the module are the same", async () => {
 
 /** Alarms, in bytes with gzip: what there is, and about 5 % more. See CONTRIBUTING.md. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 83_100],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 91_600],
     ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 25_000],
-    ["all that there is", 'export * from "redlatch"', {}, 98_100],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 88_200],
+    ["all that there is", 'export * from "redlatch"', {}, 107_800],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 97_800],
 ];
 
 for (const [what, code, options, max] of bundles) {

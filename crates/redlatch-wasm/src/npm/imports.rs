@@ -49,7 +49,7 @@ extern "C" {
     #[wasm_bindgen(method, js_name = wakeAfter)]
     pub fn wake_after(this: &Loop, ms: f64);
     #[wasm_bindgen(method, js_name = afterInput)]
-    pub fn after_input(this: &Loop, is_quiet: bool, is_over: bool, slot_use: u32);
+    pub fn after_input(this: &Loop, is_quiet: bool, is_over: bool, is_waiting: bool, slot_use: u32);
     /// Reports that a reply took at least `node_timeout` to arrive.
     #[wasm_bindgen(method, js_name = lateReply)]
     pub fn late_reply(this: &Loop, node_timeout: f64);

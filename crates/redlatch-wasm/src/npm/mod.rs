@@ -1,7 +1,8 @@
 //! The driver as the TypeScript of the npm package sees it: a client with numbered locks, which
 //! calls back into one object per lock. All times are in milliseconds.
 //!
-//! The methods of [`host::Core`] are in [`locks`], [`nodes`], [`recipes`] and [`window`].
+//! The methods of [`host::Core`] are in [`locks`], [`nodes`], [`recipes`], [`restarts`] and
+//! [`window`].
 
 mod constants;
 mod events;
@@ -12,6 +13,7 @@ mod names;
 mod nodes;
 mod problem;
 mod recipes;
+mod restarts;
 mod settings;
 mod values;
 mod window;

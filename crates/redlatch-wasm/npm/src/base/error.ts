@@ -30,10 +30,7 @@ export class RedlatchError extends Error {
 
     constructor(message: string, votes: readonly Vote[] = []) {
         const cause = votes.find((vote) => vote.error)?.error;
-        const reasons = votes.filter(({ vote }) => vote !== "accepted").map(voteText);
-
-        const text = reasons.length === 0 ? message : `${message}: ${reasons.join(", ")}`;
-        super(text, cause && { cause });
+        super(withReasons(message, votes), cause && { cause });
         this.votes = votes;
     }
 }
@@ -231,6 +228,12 @@ export function quoted(names: readonly string[]): string {
     // Escape control characters, which could forge a line in a log, or manipulate the terminal.
     const escaped = (control: string): string => `\\u{${control.charCodeAt(0).toString(16)}}`;
     return `\`${names.join("`, `").replace(/\p{Cc}/gu, escaped)}\``;
+}
+
+/** Appends the votes of the nodes that have not accepted to a message. @internal */
+export function withReasons(message: string, votes: readonly Vote[]): string {
+    const reasons = votes.filter(({ vote }) => vote !== "accepted").map(voteText);
+    return reasons.length === 0 ? message : `${message}: ${reasons.join(", ")}`;
 }
 
 /** Formats a vote for a message, such as `redis-2 rejected (for 1.5 s)`. */

@@ -21,6 +21,7 @@ const MAX_HANDSHAKE_MS = 10_000;
 interface Attempt {
     readonly controller: AbortController;
     readonly begunAt: number;
+    readonly isUnasked: boolean;
     step?: Step;
 }
 
@@ -60,13 +61,17 @@ export class Dialer {
     /**
      * Opens a connection. Does nothing while another attempt is in flight, unless that attempt is
      * stuck (see `#mayBeForgotten`). Resolves to `true` if this call connected.
+     *
+     * If no command has asked for the connection, a failure starts no backoff. A call would
+     * otherwise fail because of this attempt, even if the server is back by then.
      */
-    async dial(): Promise<boolean> {
+    async dial({ isUnasked = false } = {}): Promise<boolean> {
         const newest = this.#attempts.at(-1);
         if (newest && !this.#mayBeForgotten(newest)) return false;
 
-        const attempt: Attempt = { controller: new AbortController(), begunAt: Date.now() };
-        const { signal } = attempt.controller;
+        const controller = new AbortController();
+        const attempt: Attempt = { controller, begunAt: Date.now(), isUnasked };
+        const { signal } = controller;
         for (const other of this.#attempts.splice(1, 1, attempt)) other.controller.abort();
 
         if (this.#backoffLeft() > 0) await sleep(this.#backoffLeft());
@@ -136,12 +141,13 @@ export class Dialer {
         this.#attempts = this.#attempts.filter((it) => it !== attempt);
 
         const backoffMs = this.failure ? this.failure.backoffMs + BACKOFF_STEP_MS : 0;
-        this.failure = {
+        const failure = {
             error: error instanceof AuthError ? error : sendError(error, false),
             at: Date.now(),
             backoffMs: Math.min(backoffMs, MAX_BACKOFF_MS),
         };
-        this.#onResult(this.failure.error);
+        if (!attempt.isUnasked) this.failure = failure;
+        this.#onResult(failure.error);
     }
 
     #backoffLeft(): number {

@@ -48,8 +48,9 @@ export function checkReply([command, argument]: readonly string[], reply: Reply 
     }
 
     // Tolerate a server that forbids or lacks `PING` or `ROLE`. Locks need neither command, because
-    // a replica rejects writes anyway.
-    if (error && !/NOPERM|unknown command/.test(error.message)) throw error;
+    // a replica rejects writes anyway. Also keep the connection to a server that is loading its
+    // data, so that `INFO` shows the restart (R23).
+    if (error && !/NOPERM|unknown command|^LOADING/.test(error.message)) throw error;
     if (command !== "ROLE" || !Array.isArray(reply)) return;
 
     if (reply[0] === "sentinel") throw new NodeError(`it is a sentinel: ${USE_SENTINELS}`);

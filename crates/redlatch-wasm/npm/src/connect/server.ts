@@ -3,6 +3,7 @@ import { InvalidRequestError } from "../base/error.js";
 import { warnOnce } from "../base/events.js";
 import { nodeError, timeoutError } from "../base/node-error.js";
 import type { Health } from "../base/node.js";
+import type { ServerWatch } from "../nodes/server-watch.js";
 import { withAdvice } from "./advice.js";
 import { tls as loadTls } from "./builtins.js";
 import { type Open, openAt } from "./connection.js";
@@ -45,6 +46,7 @@ class Server implements Health {
     /** The address and the user. */
     readonly account: string;
     readonly link: Link;
+    readonly watch: ServerWatch;
     /** How many of its clients are not closed. */
     clients = 0;
     isClosed = false;
@@ -62,7 +64,8 @@ class Server implements Health {
             this.#sentinels?.open(signal, onStep) ??
             openAt(places[0] as Place, settings, signal, onStep);
 
-        this.link = new Link(this.#open);
+        this.link = new Link(this.#open, group !== undefined);
+        this.watch = this.link.watch;
         // End the subscriptions together with the link's connection, because its next connection
         // may lead to another server.
         this.link.onDisconnect = () => {

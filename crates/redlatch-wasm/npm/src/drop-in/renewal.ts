@@ -1,6 +1,7 @@
 // Renews the lock of `using`. It uses only the lock's public members, because a subclass or a test
 // may have replaced `acquire` with a function that returns its own lock object.
 import { type Timer, wakeAfter } from "../base/clock.js";
+import { RESTART_GRACE } from "../base/constants.js";
 import { LostError, quoted } from "../base/error.js";
 
 interface Extensible<Lock> {
@@ -27,6 +28,10 @@ export class Renewal<Lock extends Extensible<Lock>> {
     #expiry: Timer | undefined;
     #next: Timer | undefined;
     #isStopped = false;
+    #isExtending = false;
+    /** How many restarts of servers there have been, and how many the lock has survived. */
+    #restarts = 0;
+    #survivedRestarts = 0;
 
     constructor(lock: Lock, duration: number, onLoss: (loss: LostError, failure: unknown) => void) {
         this.lock = lock;
@@ -44,6 +49,15 @@ export class Renewal<Lock extends Extensible<Lock>> {
         this.#stop();
     }
 
+    /** R23: extends the lock immediately, because a restarted server may have lost its key. */
+    readonly handleRestart = (): void => {
+        this.#restarts += 1;
+        if (this.#isStopped || this.#isExtending) return;
+
+        clearTimeout(this.#next);
+        void this.#extend();
+    };
+
     #watch(): void {
         // A test's stub of a lock may have no expiration.
         this.#expiration = this.lock.expiration ?? Infinity;
@@ -54,16 +68,23 @@ export class Renewal<Lock extends Extensible<Lock>> {
     }
 
     #extendLater(): void {
-        this.#next = wakeAfter(this.#timeLeft() / 3, () => this.#extend());
+        // Until an extension that began after a restart has succeeded, retry well within the grace.
+        // The jitter keeps the holders of a starting server from acting in step.
+        const isInDoubt = this.#survivedRestarts < this.#restarts;
+        const maxDelay = isInDoubt ? (RESTART_GRACE / 8) * (1 + Math.random()) : Infinity;
+        this.#next = wakeAfter(Math.min(this.#timeLeft() / 3, maxDelay), () => this.#extend());
     }
 
     async #extend(): Promise<void> {
+        const restarts = this.#restarts;
+        this.#isExtending = true;
         try {
             const extended = await this.lock.extend(this.#duration);
             if (this.#isStopped) return;
 
             this.lock = extended;
             this.#failure = undefined;
+            this.#survivedRestarts = restarts;
             this.#watch();
         } catch (error) {
             this.#failure = error;
@@ -71,6 +92,8 @@ export class Renewal<Lock extends Extensible<Lock>> {
             if (cause instanceof LostError) this.#lose(cause);
             else if (this.#timeLeft() <= 0) this.#expire();
             else if (!this.#isStopped) this.#extendLater();
+        } finally {
+            this.#isExtending = false;
         }
     }
 

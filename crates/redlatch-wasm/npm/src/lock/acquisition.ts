@@ -8,6 +8,7 @@ import { EventKind, FOREIGN_HOLDER, Input, RECORD_HOLDER } from "../base/constan
 import {
     type AcquireError,
     ContendedError,
+    DeadlineExceededError,
     QuarantinedError,
     TooLateError,
     type Vote,
@@ -22,6 +23,7 @@ import {
     mayHaveKey,
     noQuorum,
     noteSpentBudget,
+    vetoed,
 } from "../quorum/votes.js";
 import type { Attempts } from "./attempts.js";
 import type { Call } from "./call.js";
@@ -46,6 +48,8 @@ export class Acquisition implements Waiter {
      * Set while a failed acquire waits for its releases. Calling it rejects the caller's promise.
      */
     #afterCleanup: (() => void) | undefined;
+    /** The reason for a cancellation that the caller's signal has not caused. */
+    #cancellation: AcquireError | undefined;
 
     constructor(hold: Hold, call: Call, attempts: Attempts) {
         this.hold = hold;
@@ -98,6 +102,21 @@ export class Acquisition implements Waiter {
         }
     }
 
+    /**
+     * Cancels the call instead of repeating a postponed attempt after its `beginBy`. The nodes may
+     * have forgotten a job's run by then, and the job would run twice.
+     */
+    cancelIfTooLate(): void {
+        if (!this.attempts.isTooLate) return;
+
+        const { label, sender } = this.hold;
+        const reason = "a node has just restarted, and counts again too late for the job's `keep`";
+        this.#cancellation = new DeadlineExceededError(
+            `${quoted(label)} was not locked: ${reason}`,
+        );
+        sender.input(Input.Release);
+    }
+
     /** Tells the module which nodes can notify this waiter. */
     listen(): void {
         const { sender, context } = this.hold;
@@ -130,7 +149,9 @@ export class Acquisition implements Waiter {
                 attempts.cancel();
                 // Reject only after the releases: the caller may exit, or try to acquire again.
                 this.#afterCleanup = () =>
-                    this.#stopListening().reject(this.#call.options.signal?.reason);
+                    this.#stopListening().reject(
+                        this.#cancellation ?? this.#call.options.signal?.reason,
+                    );
                 return;
         }
 
@@ -177,7 +198,7 @@ export class Acquisition implements Waiter {
 
     /** Returns the error for an event that fails the acquire. `time` is negative if unknown. */
     #errorOf(kind: EventKind, votes: readonly Vote[], time: number): AcquireError | undefined {
-        const { context, label } = this.hold;
+        const { context, label, sender } = this.hold;
         const names = quoted(label);
         const contended = (holder?: string): AcquireError => {
             this.#noteContention();
@@ -186,8 +207,13 @@ export class Acquisition implements Waiter {
         };
 
         switch (kind) {
-            case EventKind.FailedContended:
-                return contended();
+            case EventKind.FailedContended: {
+                const restarted = context.core.restarted(sender.lock as number);
+                if (restarted === 0) return contended();
+
+                this.#noteContention();
+                return vetoed(names, votes, restarted, time);
+            }
             case EventKind.FailedForeign:
                 return contended(FOREIGN_HOLDER);
             case EventKind.FailedRecord:

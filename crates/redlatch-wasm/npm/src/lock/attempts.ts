@@ -3,7 +3,7 @@
 //
 // The state machine knows nothing of slots: it starts a retry when its timer fires. So this class
 // delays the timer until a slot is free.
-import { Lane, SlotUse } from "../base/constants.js";
+import { Lane, SlotUse, WAIT } from "../base/constants.js";
 import type { Vote } from "../base/error.js";
 import type { Admission, Slot, Window } from "../quorum/window.js";
 import type { Call } from "./call.js";
@@ -13,7 +13,8 @@ const ANY_LOCK = { lock: "", isShared: false };
 
 export class Attempts {
     readonly #call: Call;
-    readonly #deadline: number;
+    /** Until when a retry may be queued for a slot. */
+    #deadline: number;
     /** The window of the latest slot. */
     #window: Window;
     #slot: Slot | undefined;
@@ -23,6 +24,7 @@ export class Attempts {
     /** The callback of a timer that has fired, but is held back until a slot is free. */
     #delayedWake: (() => void) | undefined;
     #isOver = false;
+    #wasPostponed = false;
 
     /** Takes over the slot for the first attempt. */
     constructor(call: Call, slot: Slot, wait: number) {
@@ -51,6 +53,29 @@ export class Attempts {
 
         this.#begunAt = undefined;
         this.#freeSlot();
+    }
+
+    /**
+     * Ends an attempt that the module has postponed after a restart (R23), for which it emits no
+     * event. Does nothing if an event has ended the attempt.
+     */
+    noteWaiting(): void {
+        if (this.#begunAt === undefined) return;
+        this.noteVerdict();
+
+        // The repetition may overrun the wait, and must not skip the queue for that reason: all
+        // postponed attempts are due together.
+        const queuedUntil = this.#call.context.clock.performance() + WAIT;
+        this.#deadline = Math.max(this.#deadline, queuedUntil);
+        this.#wasPostponed = true;
+    }
+
+    /** Whether a postponed attempt is yet to be repeated, although `beginBy` has passed. */
+    get isTooLate(): boolean {
+        const { context, extras } = this.#call;
+        if (!this.#wasPostponed || this.#isOver || this.#begunAt !== undefined) return false;
+
+        return context.clock.performance() > (extras.beginBy ?? Infinity);
     }
 
     /**

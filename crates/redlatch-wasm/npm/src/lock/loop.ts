@@ -36,6 +36,7 @@ export class LockLoop implements Output {
         // has passed it to `receive`, which stored it in `sender.args`.
         if (lock < 0) throwIfProblem(-lock, sender.args[0]);
         sender.lock = lock;
+        context.restarts?.addLock();
     }
 
     /** Receives the arguments of the commands that `send` sends next. */
@@ -90,7 +91,10 @@ export class LockLoop implements Output {
         const { context, lifetime } = this.hold;
         clearTimeout(lifetime.timer);
 
-        const wake = (): void => this.hold.wake();
+        const wake = (): void => {
+            this.acquisition?.cancelIfTooLate();
+            this.hold.wake();
+        };
         lifetime.timer = context.platform.wakeAfter(ms, () =>
             this.acquisition ? this.acquisition.attempts.pace(wake) : wake(),
         );
@@ -100,10 +104,12 @@ export class LockLoop implements Output {
     /**
      * Runs when the module has processed an input, and emitted all its commands and events.
      * `isQuiet` means that no reply is pending, and `isOver` that the module has closed the lock.
+     * `isWaiting` means that an acquire is between two attempts.
      */
-    afterInput(isQuiet: boolean, isOver: boolean, slotUse: SlotUse): void {
+    afterInput(isQuiet: boolean, isOver: boolean, isWaiting: boolean, slotUse: SlotUse): void {
         const { hold } = this;
         hold.sender.round = undefined;
+        if (isWaiting) this.acquisition?.attempts.noteWaiting();
         this.acquisition?.attempts.settle(slotUse);
 
         if (isQuiet || isOver) {

@@ -4,6 +4,7 @@ import { sendError } from "../base/node-error.js";
 import type { Node, OwnSend, Reply } from "../base/node.js";
 import { type Server, addressOf } from "./address.js";
 import { corkOf } from "./cork.js";
+import { IoredisWatch } from "./ioredis-watch.js";
 import { refuseLibrary } from "./library.js";
 import { watchAuth } from "./auth.js";
 import { Reconnect } from "./reconnect.js";
@@ -61,6 +62,10 @@ interface Options {
  *
  * After a reconnect, ioredis 4 and 5 take a moment to repeat a `select()`. Meanwhile, the node
  * counts as unreachable.
+ *
+ * To notice a restart of the server, the node sends two `INFO` commands on each connection of a
+ * client that is not a cluster. A holder learns of the restart only when ioredis has reconnected,
+ * and has a second to stop. So let `retryStrategy` return at most 250 ms.
  */
 export function ioredis(client: IoredisLike | Ioredis4, name?: string): Node {
     const redis = client as IoredisLike;
@@ -87,7 +92,9 @@ export function commands(client: IoredisLike, name?: string): Node {
     // In ioredis 4.31 to 6.2, only a client with one connection has the private `commandQueue`
     // (`Redis.js` of 5.11). A cluster has neither that queue nor the socket that `senderOf` needs.
     const isCluster = "slots" in client;
-    const sendOn = "commandQueue" in client ? senderOf(client) : isCluster ? callCluster : call;
+    const connection = "commandQueue" in client ? connectionOf(client) : undefined;
+    const sendOn = connection ? senderOf(client, connection) : isCluster ? callCluster : call;
+    const watch = connection?.watch;
     const cork = corkOf(client);
     const refusal = watchAuth(client);
 
@@ -95,11 +102,12 @@ export function commands(client: IoredisLike, name?: string): Node {
         if (refusal()) return Promise.reject(refusal());
 
         cork(args);
-        const reply = sendOn(client, args, options?.isRelease);
+        const sendOnce = (args: string[]) => sendOn(client, args, options?.isRelease);
+        const reply = watch ? watch.sendWithRetry(sendOnce, args, options) : sendOnce(args);
         return hasStringNumbers ? reply.then(withNumbers) : reply;
     };
     send.ignoresSignal = send;
-    send.health = { isDown: () => isReconnecting(client) };
+    send.health = { isDown: () => isReconnecting(client), watch };
 
     const isSingleServer = "duplicate" in client && !isCluster && !isMock(client);
     const timeoutOption = isCluster ? "redisOptions.socketTimeout" : "socketTimeout";
@@ -138,14 +146,27 @@ type Send = (client: any, command: readonly string[], isRelease?: boolean) => Pr
 const RESTORING =
     "ioredis is reconnecting, and has yet to restore `select()`; choose the database with its option `db`";
 
-let reconnects: WeakMap<object, Reconnect> | undefined;
+/** The state that all nodes of one client share. */
+interface Connection {
+    readonly reconnect: Reconnect;
+    readonly watch: IoredisWatch;
+}
+
+let connections: WeakMap<object, Connection> | undefined;
+
+function connectionOf(client: object): Connection {
+    connections ??= new WeakMap();
+    const known = connections.get(client);
+    if (known) return known;
+
+    const reconnect = new Reconnect(client);
+    const connection = { reconnect, watch: new IoredisWatch(client, reconnect) };
+    connections.set(client, connection);
+    return connection;
+}
 
 /** Returns a sender for a client with a single connection, so neither a cluster nor a mock. */
-function senderOf(client: any): Send {
-    reconnects ??= new WeakMap();
-    const reconnect = reconnects.get(client) ?? new Reconnect(client);
-    reconnects.set(client, reconnect);
-
+function senderOf(client: any, { reconnect, watch }: Connection): Send {
     return (_, command, isRelease) => {
         if (isRestoringDatabase(client)) return Promise.reject(sendError(RESTORING, false));
 
@@ -156,17 +177,23 @@ function senderOf(client: any): Send {
         // connection. If we mistook that for a replay, `afterReplay` would treat a missing key as
         // deleted, and a release could not report a lost lock.
         const stream = client.status === "ready" && client.stream.writable && client.stream;
+        watch.read();
         reconnect.noteSent(command);
 
         return call(client, command).then(
             (reply) => {
+                // The reply may have come on a connection that no event has announced.
+                if (stream !== client.stream) watch.read();
+
                 const hasReconnected = stream && stream !== client.stream;
-                if (!hasReconnected) return reply;
+                if (!hasReconnected) return watch.afterInfo(reply);
 
                 // After a reconnect, ioredis 5.11 replays the pending commands (`prevCommandQueue`
                 // in `redis/event_handler.js`). A replayed command is not idempotent: if it had
                 // already run, a release would report a lost lock, and `SET NX` a contended lock.
-                return afterReplay((args) => call(client, args), command, isRelease, reply);
+                const send = (args: string[]) => call(client, args);
+                const corrected = afterReplay(send, command, isRelease, reply);
+                return Promise.all([corrected, watch.afterInfo(reply)]).then(([reply]) => reply);
             },
             (error) => {
                 if (isOfReplica(error)) reconnect.leaveServer();

@@ -1,18 +1,12 @@
 // The adapter for node-redis, the `redis` package.
 import { InvalidRequestError } from "../base/error.js";
 import { sendError } from "../base/node-error.js";
-import type { Node, Reply, Signal } from "../base/node.js";
+import type { Node, OwnSend, Reply, Signal } from "../base/node.js";
 import { type Server, addressOf } from "./address.js";
 import { libraryOf, refuseLibrary } from "./library.js";
 import { watchAuth } from "./auth.js";
-import {
-    type Subscribe,
-    firstKey,
-    nameIfAny,
-    onEnd,
-    rethrowWithAdvice,
-    withHealth,
-} from "./shared.js";
+import { ServerWatch, forward } from "./server-watch.js";
+import { type Subscribe, firstKey, nameIfAny, onEnd, rethrowWithAdvice } from "./shared.js";
 import { slotOf } from "./slot.js";
 
 /** The part of a node-redis client that this package uses. */
@@ -23,7 +17,13 @@ export interface NodeRedisLike {
 /** A cluster or a Sentinel client of node-redis, whose `sendCommand` has other arguments. */
 type NodeRedisRouter = { masters: unknown } | { commandOptions: unknown };
 
-/** Creates a node from a connected client, pool, cluster or Sentinel client of node-redis. */
+/**
+ * Creates a node from a connected client, pool, cluster or Sentinel client of node-redis.
+ *
+ * Only the node of a plain client notices a restart of the server, with two `INFO` commands on each
+ * connection. A holder learns of the restart only when node-redis has reconnected, and has a second
+ * to stop. So let `reconnectStrategy` return at most 250 ms.
+ */
 export function nodeRedis(client: NodeRedisLike | NodeRedisRouter, name?: string): Node {
     checkNodeRedis(client);
 
@@ -37,30 +37,61 @@ export function nodeRedis(client: NodeRedisLike | NodeRedisRouter, name?: string
         throw refusal() ?? sendError("not connected in time", false);
     };
 
+    const isSingle = "duplicate" in client && !("masters" in client || "getSentinelNode" in client);
+    const watch = isSingle ? watchOf(client) : undefined;
+
+    const send: Node["send"] & Pick<OwnSend, "health"> = (args, options) => {
+        if (refusal()) return Promise.reject(refusal());
+
+        const { signal } = options;
+        if (!watch) return sendCommand(client, args, signal).catch(explain);
+
+        if (isConnected(client)) watch.read();
+        const sendOnce = (args: string[]): Promise<Reply> =>
+            sendCommand(client, args, signal).then((reply) => watch.afterInfo(reply), explain);
+        return watch.sendWithRetry(sendOnce, args, options as object);
+    };
+    send.health = { isDown: () => isReconnecting(client), watch };
+
     return {
         ...nameIfAny(name),
         address: nodeRedisAddress(client),
         allowsBatches: true,
         prefersHashes: true,
-        ...("duplicate" in client &&
-            !("masters" in client || "getSentinelNode" in client) && {
-                isOrdered: true,
-                subscribe: nodeRedisSubscriber(client),
-            }),
+        ...(isSingle && { isOrdered: true, subscribe: nodeRedisSubscriber(client) }),
         ...("masters" in client && { shardOf: (key) => primaryOf(client, key) }),
         // Only give advice about dead idle connections, and don't reconnect: node-redis cannot
         // replace a connection without failing the application's commands.
         ...(!hasPings(client) && {
             timeoutHint: "if idle connections get dropped, set `pingInterval` of node-redis",
         }),
-        send: withHealth(
-            () => isReconnecting(client),
-            (args, { signal }) =>
-                refusal()
-                    ? Promise.reject(refusal())
-                    : sendCommand(client, args, signal).catch(explain),
-        ),
+        send,
     };
+}
+
+let watches: WeakMap<object, ServerWatch> | undefined;
+
+/** Returns the watch of a client with a single connection, or `undefined` for a mock. */
+function watchOf(client: any): ServerWatch | undefined {
+    if (typeof client.isPubSubActive !== "boolean") return undefined;
+
+    // The results of `withTypeMapping` and the like share the connection of their `_self`.
+    const owner = client._self ?? client;
+    watches ??= new WeakMap();
+    const known = watches.get(owner);
+    if (known) return known;
+
+    const hasSentinels = false;
+    const watch = new ServerWatch(
+        (args, onReply) => forward(sendCommand(owner, args, undefined), onReply),
+        hasSentinels,
+    );
+    owner.on("ready", () => {
+        watch.noteConnection();
+        if (isConnected(owner)) watch.read();
+    });
+    watches.set(owner, watch);
+    return watch;
 }
 
 function checkNodeRedis(client: any): void {
@@ -94,7 +125,7 @@ function checkNodeRedis(client: any): void {
     }
 }
 
-function sendCommand(client: any, args: string[], abortSignal: Signal): Promise<Reply> {
+function sendCommand(client: any, args: string[], abortSignal: Signal | undefined): Promise<Reply> {
     // Override `typeMapping` and `asap`, because node-redis 5.12 merges the client's
     // `commandOptions` into these options (`sendCommand` in `client/index.js`). The application's
     // `typeMapping` could turn numbers into strings, and its `asap` would let a release overtake
@@ -113,6 +144,10 @@ function sendCommand(client: any, args: string[], abortSignal: Signal): Promise<
 
 function primaryOf({ slots }: any, key: string): string | undefined {
     return slots?.[slotOf(key)]?.master?.address;
+}
+
+function isConnected({ isOpen, isReady }: any): boolean {
+    return isOpen && isReady;
 }
 
 function isReconnecting({ isOpen, isReady }: any): boolean {

@@ -6,6 +6,7 @@ import { textOf } from "../base/text.js";
 import { query } from "../peers/query.js";
 import type { Context } from "./context.js";
 import { contentOf, inspectNodes } from "./inspect.js";
+import { isVetoed } from "./votes.js";
 
 /** The digits at the start of a token that name its client. */
 const CLIENT_DIGITS = 16;
@@ -26,7 +27,7 @@ export async function withHolder(
     error: ContendedError,
 ): Promise<ContendedError> {
     const node = context.nodes[error.votes.findIndex(({ vote }) => vote === "rejected")];
-    if (!node || names.some((name) => context.held.has(name))) return error;
+    if (!node || isVetoed(error) || names.some((name) => context.held.has(name))) return error;
     const timeout = ASK_TIMEOUT / 4;
     const [key] = await inspectNodes({ ...context, nodes: [node] }, names, timeout);
     const content = key?.holder && contentOf(context, key);

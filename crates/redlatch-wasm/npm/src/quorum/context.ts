@@ -9,6 +9,7 @@ import { type Core, createCore } from "../base/wasm.js";
 import { type Peer, peerOf } from "../peers/peer.js";
 import { Lines } from "./line.js";
 import { Notifications } from "./notify.js";
+import { Restarts } from "./restarts.js";
 import { Windows } from "./windows.js";
 
 /** The state that all locks of a client share. @internal */
@@ -29,6 +30,8 @@ export interface Context {
     hasTwins: boolean;
     /** The restart guard in ms, or 0 if it is off. */
     readonly restartGuard: number;
+    /** Unset under the restart guard, which covers restarts (R23), and in Workers. */
+    readonly restarts: Restarts | undefined;
     /** A pool of wasm objects for recipes, because Workers garbage-collect them late or never. */
     readonly idleCores: Core[];
     readonly lines: Lines;
@@ -82,6 +85,9 @@ export function createContext(
     const ofHttp = sharesRequests ? Link.Pipelines : Link.Requests;
     const link = isHttp ? ofHttp : Link.Sockets;
 
+    const peers = nodes.map((node, index) => peerOf(core, node, names[index] as string, keyPrefix));
+    const followsRestarts = !restartGuard && !hasIsolatedRequests();
+
     return {
         core,
         options,
@@ -90,6 +96,7 @@ export function createContext(
         registers: !(acceptOtherNodes || isHttp || hasIsolatedRequests()),
         hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
         restartGuard: restartGuard ?? 0,
+        restarts: followsRestarts ? new Restarts(core, peers) : undefined,
         // wasm-bindgen frees an object through a `FinalizationRegistry`, which workerd lacks before
         // the compatibility date 2025-05-05 (flag `enable_weak_ref`). Without this pool, each call
         // of a recipe would leak an object.
@@ -100,7 +107,7 @@ export function createContext(
         clock,
         platform,
         notifications: new Notifications(nodes),
-        nodes: nodes.map((node, index) => peerOf(core, node, names[index] as string, keyPrefix)),
+        nodes: peers,
         isHttp,
         isMetered: makesSubrequests && hasIsolatedRequests(),
         link,

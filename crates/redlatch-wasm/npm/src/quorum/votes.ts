@@ -1,11 +1,14 @@
 // Turns what the module reports about the nodes into votes, errors and warnings.
-import { Answer, Failure, LATE_TEXT } from "../base/constants.js";
+import { Answer, Failure, LATE_TEXT, VETO_ADVICE, VETO_TEXT } from "../base/constants.js";
 import {
     type AcquireError,
+    ContendedError,
     DeadlineExceededError,
     NoQuorumError,
     type NodeError,
     type Vote,
+    duration,
+    withReasons,
 } from "../base/error.js";
 import { warn } from "../base/events.js";
 import { nodeError, timeoutError, unexpectedReplyError } from "../base/node-error.js";
@@ -153,6 +156,25 @@ export function deadlineExceeded(
     const hint = !isContended && pendingNode?.timeoutHint;
     const text = `${names} was not locked: the wait ended before enough nodes accepted`;
     return withAdvice(core, new DeadlineExceededError(hint ? `${text} (${hint})` : text, votes));
+}
+
+/** Returns the error of an attempt that needed the nodes in the bit mask `restarted` (R23). */
+export function vetoed(
+    names: string,
+    votes: readonly Vote[],
+    restarted: number,
+    remaining: number,
+): ContendedError {
+    const nodes = votes.filter((_, index) => (restarted >> index) & 1).map(({ node }) => node);
+    const text = `cannot lock ${names}: ${nodes.join(", ")} ${VETO_TEXT} ${duration(remaining)}`;
+
+    const error = new ContendedError(names, votes, remaining);
+    error.message = `${withReasons(text, votes)}; ${VETO_ADVICE}`;
+    return error;
+}
+
+export function isVetoed({ message }: ContendedError): boolean {
+    return message.endsWith(VETO_ADVICE);
 }
 
 /** Appends to an error that its call has exhausted its request budget in a Worker. */

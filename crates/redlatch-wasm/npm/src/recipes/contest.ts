@@ -22,6 +22,7 @@ import {
     AcquireError,
     AtRiskError,
     BlockedError,
+    DeadlineExceededError,
     LostError,
     OverloadedError,
     duration,
@@ -123,6 +124,8 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
         });
     } catch (error) {
         if (!(error instanceof AcquireError) || error instanceof OverloadedError) throw error;
+        // Only a postponed attempt that has missed `beginBy` fails before any vote is reported.
+        if (error instanceof DeadlineExceededError && error.votes.length === 0) throw error;
 
         // Let the failed attempt's releases go out before the next command, which reads the lock.
         // If they shared a request, even a single job would need the proxy's `/pipeline` path.
