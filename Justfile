@@ -14,6 +14,7 @@ example_folder := "--target-dir target/wasi --config profile.dev.debug=false"
 wasi_workspace := "--manifest-path examples/wasi/Cargo.toml " + example_folder
 wasi_example := "--locked --target $wasi_target " + wasi_workspace
 
+unguarded_restart := "--no-restart-guard --scenario restart-without-data --nodes 3"
 transport_faults := "--scenario calm,node-hung,late-reply,reset-after-request,scripts-flushed"
 connect_adapter := "env NODE_PATH=target/npm/fresh/node_modules:target/npm/node_modules node harness/adapters/wasm/adapter.cjs --connect"
 fred_adapter := "target/debug/examples/fred_adapter"
@@ -155,11 +156,12 @@ accuracy *ARGS: build-commands
     python3 harness/accuracy.py {{ ARGS }}
 
 # Write the scorecard: 40 minutes on an idle machine
-scorecard: (harness "scorecard --runs 3 --more-servers target/servers/redis/redis-server target/servers/valkey/valkey-server \
+scorecard: (harness "scorecard --no-restart-guard --runs 3 \
+    --more-servers target/servers/redis/redis-server target/servers/valkey/valkey-server \
     --adapter native connect node-redlock pottery redlock redlock-py redlock-universal rslock \
     --out target/scorecard.html --out target/scorecard.json") \
-    (harness "scorecard --nodes 1 --adapter native connect redis-py-lock python-redis-lock --out target/one-server.json \
-    --artefacts target/redlatch-harness/scorecard-one-server") \
+    (harness "scorecard --no-restart-guard --nodes 1 --adapter native connect redis-py-lock python-redis-lock \
+    --out target/one-server.json --artefacts target/redlatch-harness/scorecard-one-server") \
     (harness "scorecard --from target/scorecard.json --one-server target/one-server.json --out harness/SCORECARD.md")
 
 # Measure the driver beside other clients: 20 minutes, or less with `--quick`; see docs/bench.md
@@ -305,10 +307,13 @@ simulate: (sim "--first $(first_seed) --seeds 4000") \
 test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
     (harness "live --smoke --seed 1 --" connect_adapter) \
     (harness "scripted idle-connection-dropped --" connect_adapter) \
+    (harness "live" unguarded_restart "--seed 1 --" connect_adapter) \
     (harness "live" transport_faults "--seed 1 --adapter wasm") \
     (harness "live" transport_faults "--seed 1 --" fred_adapter) \
     (test-driver transport_faults blocking_adapter) \
     (test-driver transport_faults tokio_adapter) \
+    (harness "live" unguarded_restart "--seed 1 --" blocking_adapter) \
+    (harness "live" unguarded_restart "--seed 1 --" tokio_adapter) \
     (harness "live --scenario calm,late-reply,scripts-flushed --seed 1 -- target/debug/examples/request_adapter") \
     (harness "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service -- --ignored no_item") \
     (harness "scripted mixed-answers --adapter wasm") \

@@ -151,6 +151,11 @@ impl Severity {
 /// its keys can vote for a second holder.
 fn known_limitation(run: &Run, found: &Finding) -> Option<&'static str> {
     let scenario = Scenario::named(&run.plan.scenario)?;
+    // Two holders fail such a run, so they must not be listed as expected too.
+    if run.plan.survivable_restart().is_some() {
+        return None;
+    }
+
     let nodes_lose_keys = scenario.breaks != Breaks::Nothing;
     let breaks_safety = found.problem.is_unsafe();
     let is_due_to_lost_keys = nodes_lose_keys && breaks_safety;
@@ -161,7 +166,7 @@ fn known_limitation(run: &Run, found: &Finding) -> Option<&'static str> {
 
     let claims = &run.hello;
     let has_fencing = claims.can(Ability::Fence);
-    let has_restart_guard = claims.can(Ability::Guard);
+    let has_restart_guard = claims.can(Ability::Guard) && !run.plan.is_unguarded;
     match (has_fencing, has_restart_guard) {
         (false, false) => {
             Some("two holders or a late write, for lack of fencing tokens and a restart guard")

@@ -67,6 +67,9 @@ pub(crate) struct Args {
     /// Number of client processes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=8))]
     clients: u8,
+    /// Leaves the restart guard of each client off, as `live --no-restart-guard` does
+    #[arg(long, conflicts_with = "from")]
+    no_restart_guard: bool,
     #[command(flatten)]
     nodes: Nodes,
     /// More programs or images to run as a server: the runs of a cell rotate through them. They get
@@ -78,6 +81,14 @@ pub(crate) struct Args {
 impl Args {
     fn sizes(&self) -> Sizes {
         Sizes { nodes: self.nodes.count(), clients: self.clients, pace: self.nodes.pace() }
+    }
+
+    fn plan(&self, scenario: &Scenario, seed: u64) -> Plan {
+        if self.no_restart_guard {
+            scenario.unguarded_plan(seed, self.sizes())
+        } else {
+            scenario.plan(seed, self.sizes())
+        }
     }
 
     /// Returns the nodes of `--server`, followed by the nodes for each of `--more-servers`.
@@ -198,6 +209,7 @@ fn empty_card(args: &Args, clients: &[Client]) -> Result<Scorecard, Error> {
         harness: format!("harness {}", env!("CARGO_PKG_VERSION")),
         commit: commit(),
         runs: usize::try_from(args.runs).unwrap_or(usize::MAX),
+        is_unguarded: args.no_restart_guard,
         clients: clients.iter().map(|client| empty_column(args, &client.adapter)).collect(),
         ..Scorecard::default()
     })
@@ -217,7 +229,7 @@ fn empty_column(args: &Args, adapter: &AdapterCommand) -> Column {
 
 /// Creates a cell without runs. It stays that way if the nodes do not support its scenario.
 fn empty_cell(args: &Args, adapter: &AdapterCommand, scenario: &Scenario) -> Cell {
-    let plan = scenario.plan(args.seed, args.sizes());
+    let plan = args.plan(scenario, args.seed);
     Cell {
         scenario: scenario.name.to_owned(),
         unknown: Some("not possible with these nodes".to_owned()),
@@ -343,7 +355,7 @@ impl<'a> Schedule<'a> {
         scenario: &Scenario,
         round: u64,
     ) -> Result<ScheduledJob, Error> {
-        let plan = scenario.plan(self.args.seed.wrapping_add(round), self.sizes);
+        let plan = self.args.plan(scenario, self.args.seed.wrapping_add(round));
         let setup = Setup {
             backend: server.nodes.backend()?,
             adapter: client.adapter.clone(),

@@ -41,6 +41,9 @@ impl CommandLine {
             Source::Scenario(plan) => {
                 command.option("--scenario", &plan.scenario);
                 command.seed(plan.seed);
+                if plan.is_unguarded {
+                    command.arg("--no-restart-guard");
+                }
             }
             Source::File(path) => command.option("--plan", quote(path)),
             Source::Search { plans, seed } => {

@@ -15,7 +15,7 @@ use redlatch_simulator::internal::{Tier, check_version, from_hex, to_hex};
 use serde::{Deserialize, Serialize};
 
 use super::count;
-use crate::plan::{FaultKind, PlanError, Target};
+use crate::plan::{FaultKind, Keep, PlanError, Target};
 
 /// The version of the JSON form.
 pub(crate) const VERSION: u32 = 1;
@@ -44,6 +44,9 @@ pub struct Plan {
     pub work: Work,
     /// The faults and their targets.
     pub faults: Vec<Fault>,
+    /// Whether the clients run without their restart guard, even if they have one.
+    #[serde(default, rename = "unguarded", skip_serializing_if = "std::ops::Not::not")]
+    pub is_unguarded: bool,
 }
 
 /// The numbers of nodes, clients and resources in a run, and its ttl and timeouts.
@@ -207,6 +210,22 @@ impl Plan {
             let FaultKind::Rate { ppm } = fault.kind else { return None };
             Some(ppm)
         })
+    }
+
+    /// Returns the index of the restart that the clients have to survive without a restart guard.
+    ///
+    /// That is possible if just one of three or more nodes restarts empty, and no other fault keeps
+    /// a rival from seeing the holder's key on the remaining nodes.
+    pub(crate) fn survivable_restart(&self) -> Option<usize> {
+        let mut faults =
+            self.faults.iter().enumerate().filter(|(_, fault)| fault.kind != FaultKind::OccupyKey);
+        let (index, fault) = faults.next()?;
+
+        let wipes_holders_node = fault.kind == FaultKind::Crash { keep: Keep::Nothing }
+            && fault.target == Target::Node(0)
+            && fault.when == Cue::Granted;
+        let spares_other_nodes = self.shape.nodes >= 3 && faults.next().is_none();
+        (self.is_unguarded && wipes_holders_node && spares_other_nodes).then_some(index)
     }
 
     /// Returns the nodes on which a deleted key may reappear.

@@ -39,7 +39,10 @@ pub struct Record {
     pub progress_window: Option<Range<Duration>>,
     /// The interval in which no client could reach a majority. `None` if there was no outage.
     pub outage: Option<Range<Duration>>,
-    /// The abilities that the client claims beyond acquire and release.
+    /// The interval in which node 0 restarted empty, if the clients had to keep exclusion across
+    /// that restart without a restart guard.
+    pub restart: Option<Range<Duration>>,
+    /// The abilities that the client claims beyond acquire and release, and uses in this run.
     pub caps: Vec<Ability>,
     /// All acquires, ordered by client and then by start time.
     pub acquires: Vec<Acquire>,

@@ -42,6 +42,9 @@ pub struct Scorecard {
     pub commit: Option<String>,
     /// The minimum number of runs of each scenario.
     pub runs: usize,
+    /// Whether the clients ran without their restart guards.
+    #[serde(default, rename = "unguarded")]
+    pub is_unguarded: bool,
     /// One column for each client.
     pub clients: Vec<Column>,
 }
@@ -110,6 +113,13 @@ enum Status {
     Failed,
     /// The scenario was not run, or no run was conclusive.
     Untested,
+}
+
+impl Scorecard {
+    /// Says whether the clients that have a restart guard have used it.
+    const fn describe_guards(&self) -> &'static str {
+        if self.is_unguarded { "restart guards off" } else { "restart guards on" }
+    }
 }
 
 impl Column {

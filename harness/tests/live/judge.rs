@@ -106,6 +106,22 @@ fn who_relies_on_a_lock_that_too_few_nodes_keep_has_no_witness() {
 }
 
 #[test]
+fn an_unguarded_restart_excuses_only_the_key_that_it_has_erased() {
+    for (restart, nodes_without, is_found) in [
+        (span(190, 210), &[0, 2][..], false),
+        (span(190, 210), &[1, 2], true),
+        (span(190, 210), &[0, 1, 2], true),
+        (span(50, 70), &[0, 2], true),
+        (span(310, 330), &[0, 2], true),
+    ] {
+        let mut record = record_of(vec![granted(0, 100, 480, 400)]);
+        record.restart = Some(restart.clone());
+        record.kept = nodes_without.iter().map(|it| kept(*it, 200, 300, Content::Free)).collect();
+        assert_eq!(found(&record) != NOTHING, is_found, "{restart:?}, {nodes_without:?}");
+    }
+}
+
+#[test]
 fn to_report_the_end_of_a_lease_does_not_excuse_that_it_was_too_long() {
     for (lost, is_found) in [(481, true), (476, false)] {
         let report =

@@ -19,7 +19,7 @@ use crate::alone;
 
 /// The maximum number of runs. Faults wait for clients, but scheduling delays can still make a
 /// fault miss every client. Such a run is repeated.
-const MAX_RUNS: u64 = 8;
+pub(crate) const MAX_RUNS: u64 = 8;
 /// The number of concurrent scenarios. More would stall two cores, and so cause repeats.
 const JOBS: usize = 2;
 pub(crate) const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };

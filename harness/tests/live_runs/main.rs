@@ -6,6 +6,7 @@ use std::fs::File;
 mod canaries;
 mod linearizable;
 mod stress;
+mod unguarded;
 
 /// Waits until no other test of this binary is running. Uses a file lock, because nextest runs each
 /// test in a separate process.

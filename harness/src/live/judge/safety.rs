@@ -166,7 +166,7 @@ fn find_gaps(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Vec<Gap> {
     for kept in record.kept.iter().filter(|kept| kept.resource == claim.acquire.resource) {
         let start = kept.during.start.max(claim.during.start);
         let end = kept.during.end.min(claim.during.end);
-        if start >= end {
+        if start >= end || is_erased_by_restart(record, kept, claim) {
             continue;
         }
 
@@ -176,6 +176,15 @@ fn find_gaps(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Vec<Gap> {
         }
     }
     gaps
+}
+
+/// Returns `true` if `kept` may lack the holder's key because of `Record::restart`.
+///
+/// Such a gap proves nothing: the node is free for any client, but a rival may distrust its vote.
+/// Only a second holder shows that the rival does not.
+fn is_erased_by_restart(record: &ScaledRecord<'_>, kept: &KeyState, claim: &Claim<'_>) -> bool {
+    let Some(restart) = &record.restart else { return false };
+    kept.node == 0 && claim.acquire.requested_at < restart.end && restart.start < kept.during.end
 }
 
 /// Decides from a node's key whether the node backs `holder`.

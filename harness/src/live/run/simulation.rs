@@ -31,6 +31,10 @@ pub(super) fn play(
     plan: &Plan,
     scale: Scale,
 ) -> Result<Record, PlanError> {
+    if plan.is_unguarded {
+        return Err(PlanError::new("an unguarded plan needs real servers"));
+    }
+
     // The simulator has its own format for plans.
     let sim_plan = plan.simulated(system, abilities)?;
     let resources = usize::from(sim_plan.shape.resources);

@@ -163,7 +163,7 @@ impl<'a> Stage<'a> {
         let options = Options {
             max_ttl: self.plan.ttl(),
             // A client that has no restart guard ignores this option.
-            restart_guard: true,
+            restart_guard: !self.plan.is_unguarded,
             node_timeout: Some(Duration::from_millis(self.plan.shape.node_timeout_ms.into())),
         };
         let max_start = self.max_start();
@@ -412,7 +412,8 @@ impl<'a> Stage<'a> {
 
     /// Starts polling `keys` on all nodes, and watching for stalls.
     fn start_observers(&self, keys: &[String], hello: &Hello) -> Result<Observers, RunError> {
-        let guard = if hello.can(Ability::Guard) { Guard::On } else { Guard::Off };
+        let is_guarded = hello.can(Ability::Guard) && !self.plan.is_unguarded;
+        let guard = if is_guarded { Guard::On } else { Guard::Off };
         let origin = self.recorder.instant(Duration::ZERO);
         let watch = Watch::start(&self.nodes, keys.to_vec(), origin, guard)?;
         let pulse = Pulse::start(Arc::clone(&self.recorder));

@@ -114,6 +114,11 @@ impl FinishedRun<'_> {
 
         for found in &mut findings {
             found.blame = self.blame_for(found);
+            // Without a restart guard, exclusion rests on the rival hearing the nodes that still
+            // have the key. A long stall can make those nodes time out.
+            if self.record.restart.is_some() && found.problem == Problem::TwoHolders {
+                found.excuse = Excuse::LongStall;
+            }
             explain(found, self);
         }
 
@@ -174,7 +179,7 @@ fn shape_of(run: &FinishedRun<'_>) -> Shape {
         clients: run.record.clients,
         resources: shape.resources.into(),
         majority: run.record.majority(),
-        // Whether the client claims a restart guard.
+        // Whether the client uses a restart guard.
         guarded: run.record.can(Ability::Guard),
         faults: faults.collect(),
     }

@@ -46,6 +46,7 @@ impl Scenario {
             // Fencing tokens survive data loss (given a restart guard), and they survive wrong
             // clocks or evicted keys. They do not survive both kinds of fault in one plan.
             breaks_fences: may_lose_data && (may_expire_early || has_wrong_clock),
+            needs_exclusion: plan.survivable_restart().is_some(),
             is_outage: self.is_outage && !is_majority_reachable,
             breaks,
             ..*self

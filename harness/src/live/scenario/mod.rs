@@ -68,6 +68,9 @@ pub struct Scenario {
     /// Whether even fencing tokens may fail, because nodes lose data and also have wrong clocks or
     /// evict keys. Only `adjusted_to` sets this, for a plan that combines such faults.
     breaks_fences: bool,
+    /// Whether exclusion must hold without a restart guard, although a node loses its data. Only
+    /// `adjusted_to` sets this, for a plan that has a `survivable_restart`.
+    needs_exclusion: bool,
     /// The checks that the scenario adds to its faults.
     pub(super) focus: Focus,
     timing: Timing,
@@ -137,7 +140,7 @@ pub enum Breaks {
     /// No assumption is broken, so all guarantees must hold.
     Nothing,
     /// Nodes lose data. A client with a restart guard must keep all guarantees. Other clients
-    /// cannot guarantee mutual exclusion.
+    /// need not keep mutual exclusion, except in the `survivable_restart` of an unguarded plan.
     Memory,
     /// Keys disappear before their ttl ends, through wrong clocks or eviction. No client can
     /// guarantee mutual exclusion, but fencing must still work.
@@ -249,6 +252,9 @@ impl Scenario {
             Breaks::Memory if abilities.contains(&Cap::Guard) => Invariants::ALL,
             // Don't require fencing: a node that has lost its data may issue a fencing token again.
             // `NoGhost` still applies: no key may be left behind.
+            Breaks::Memory if self.needs_exclusion => {
+                always.with(Invariant::NoGhost).with(Invariant::Mutex)
+            }
             Breaks::Memory => always.with(Invariant::NoGhost),
             Breaks::Keys => with_fencing,
         }

@@ -6,11 +6,12 @@ use fastrand::Rng;
 
 use super::builder::FaultBuilder;
 use super::{HUNG_TTL_MS, MIN_HOLD_MS, NodeCount, Scenario, Sizes, Timing};
+use crate::live::node::Ability;
 use crate::live::plan::{First, Plan, Shape, VERSION, Work};
 
 /// The shortest ttl with `Timing::Restart`.
 const RESTART_TTL_MS: u32 = 1_500;
-/// The shortest ttl with `Timing::LongLocks`.
+/// The shortest ttl with `Timing::LongLocks`, and the ttl for a restart without a guard.
 const LONG_TTL_MS: u32 = 3_000;
 
 /// The number of locks in a run. With only two, the clients contend for them. And while the first
@@ -41,7 +42,34 @@ impl Scenario {
         let work = self.workload(shape.ttl_ms, builder.default_duration_ms());
         let faults = (self.draw_faults)(&builder, &mut rng);
 
-        Plan { version: VERSION, scenario: self.name.to_owned(), seed, shape, work, faults }
+        let scenario = self.name.to_owned();
+        Plan { version: VERSION, scenario, seed, shape, work, faults, is_unguarded: false }
+    }
+
+    /// Generates the plan for this seed, for clients that run without a restart guard.
+    #[must_use]
+    pub fn unguarded_plan(&self, seed: u64, sizes: Sizes) -> Plan {
+        let mut plan = Plan { is_unguarded: true, ..self.plan(seed, sizes) };
+        if !self.needs.contains(&Ability::Wipe) {
+            return plan;
+        }
+
+        // A client may pause for a moment after a restart, as Redlatch does for a second. The usual
+        // ttl would end in that pause, so the client would pass although longer locks are unsafe.
+        plan.shape.ttl_ms = LONG_TTL_MS;
+        // Each client has its own proxies, and so its own list of addresses. Redlatch distrusts a
+        // holder with another list until they have met on enough nodes (R20), which can keep a
+        // rival out by luck. So let the clients contend for a while first.
+        plan.work.before_ms = LONG_TTL_MS / 2;
+        // The rivals have to hear the nodes that still have the key, even on a busy machine.
+        plan.shape.node_timeout_ms = LONG_TTL_MS / 6;
+        // Let the rivals make several acquires, up to the end of the hold that the restart hits.
+        plan.shape.wait_ms = LONG_TTL_MS / 8;
+        plan.work.after_ms = LONG_TTL_MS;
+        plan.work.lapse_permille = 0;
+        // A failed extension would end that hold early.
+        plan.work.extend_permille = 0;
+        plan
     }
 
     /// Chooses the numbers of nodes, clients and resources, and the timeouts. The variants of

@@ -24,9 +24,10 @@ pub(crate) fn html(card: &Scorecard) -> String {
     let mut out = PAGE_START.to_owned();
     let _ = write!(
         out,
-        "<p>{}; {}; at least {} runs for each cell; {}.</p>",
+        "<p>{}; {}; {}; at least {} runs for each cell; {}.</p>",
         escape(&card.nodes),
         escape(&card.shape),
+        card.describe_guards(),
         card.runs,
         escape(&card.harness)
     );

@@ -18,6 +18,10 @@ use crate::live::scenario::{Breaks, Focus};
 use crate::live::traffic::Keys;
 use crate::plan::{FaultKind, Target};
 
+/// How long a client may refuse all locks after a restart, without that counting as exclusion. Such
+/// a pause protects only the locks that end within it. It is not scaled, because a client's is not.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+
 /// Returns which check could not have failed in this run, if any.
 pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt> {
     if let Some(doubt) = excused_violation(run, findings) {
@@ -31,7 +35,7 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt>
         return None;
     }
 
-    if let Some(doubt) = outage_began_in_stall(run) {
+    if let Some(doubt) = outage_began_in_stall(run).or_else(|| unchallenged_holder(run.record)) {
         return Some(doubt);
     }
 
@@ -71,6 +75,27 @@ fn outage_began_in_stall(run: &FinishedRun<'_>) -> Option<Doubt> {
     let has_stalled = overlaps_stall(&hold, &run.context.stalls, node_timeout / 2);
     (has_stalled && run.record.can(Ability::Extend))
         .then(|| Doubt::too_busy_to("test an extension during the outage"))
+}
+
+/// Returns why the run is inconclusive, if no rival tried to take the lock that `Record::restart`
+/// has hit. Without such a try, even a client that trusts the restarted node has no second holder.
+///
+/// The rival's acquire must lie between the end of `RESTART_PAUSE` and the end of the hold. No
+/// rival is needed if the holder has reported the loss.
+fn unchallenged_holder(record: &Record) -> Option<Doubt> {
+    let restart = record.restart.as_ref()?;
+    let is_challenged = |hold: &Hold| {
+        let window = restart.end + RESTART_PAUSE..hold.held_until();
+        let mut rivals = record.acquires.iter().filter(|it| it.client != 0 && it.resource == 0);
+        rivals.any(|it| window.contains(&it.requested_at) && window.contains(&it.ended_at()))
+    };
+
+    let mut holds =
+        record.holds().filter(|(acquire, hold)| acquire.client == 0 && hold.at <= restart.start);
+    if holds.any(|(_, hold)| has_noticed_fault(hold, restart.start) || is_challenged(hold)) {
+        return None;
+    }
+    Some(Doubt::other("no rival tried to take the lock of c0 more than 1 s after the restart"))
 }
 
 /// Returns why the run is inconclusive, if the key was lost only after the hold had ended.

@@ -182,7 +182,7 @@ fn is_link_of_other_client(target: Target, finding: &Finding) -> bool {
 fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'static str> {
     let is_unsafe = finding.problem.is_unsafe();
     if is_unsafe && scenario.breaks == Breaks::Memory {
-        return Some("Only a restart guard prevents this");
+        return Some("A restart guard prevents this");
     }
 
     let has_lost_keys = is_unsafe && scenario.breaks == Breaks::Keys;
