@@ -6,6 +6,7 @@ pub use crate::dice::Dice;
 pub use crate::model::explore::explore_shipped;
 pub use crate::model::presets::{every_commit, nightly, with_readers};
 pub use crate::model::repair::RepairModel;
+pub use crate::model::restart::RestartModel;
 pub use crate::model::story::STEP;
 pub use crate::plan::fault::Tier;
 pub use crate::plan::json::{check_version, from_hex, parse_seed, to_hex};

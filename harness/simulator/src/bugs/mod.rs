@@ -5,9 +5,10 @@
 //! finds each bug and the [`Place`] where it does so. [`run_one`] searches for one bug.
 //!
 //! The letter of an id names the area: M for the protocol, L for liveness, Q for queues, S for
-//! sessions, W for readers and writers, and P for repair and probation. The X bugs ensure that no
-//! check can be removed unnoticed. With them, every invariant has a bug that only this invariant
-//! finds in the bug's `Place` ([`Seen::Once`]), so that bug would be missed without the check.
+//! sessions, W for readers and writers, P for repair and probation, and D for the doubt about a
+//! restarted node. The X bugs ensure that no check can be removed unnoticed. With them, every
+//! invariant has a bug that only this invariant finds in the bug's `Place` ([`Seen::Once`]), so
+//! that bug would be missed without the check.
 //!
 //! No planted bug lets an acquire take a key that is reserved for another client. Such an acquire
 //! violates no invariant, because a reservation is not a lock; it only makes waiting unfair.
@@ -20,6 +21,7 @@ mod planted_lock;
 mod planted_node;
 mod registry;
 mod repair;
+mod restart;
 mod results;
 mod runner;
 mod session;
@@ -40,12 +42,19 @@ pub use runner::run_one;
 use crate::system::{CoreRequest, Environment, System};
 
 /// The first letters of the bug ids, in the order in which [`BUGS`] lists them.
-const AREAS: &str = "MLQSWPX";
+const AREAS: &str = "MLQSWPDX";
 
-/// All planted bugs: M01, M02 and so on, then L, Q, S, W, P and X.
+/// All planted bugs: M01, M02 and so on, then L, Q, S, W, P, D and X.
 pub static BUGS: LazyLock<Vec<Entry>> = LazyLock::new(|| {
-    let tables =
-        [lock::BUGS, node::BUGS, session::BUGS, shared::BUGS, repair::BUGS, environment::BUGS];
+    let tables = [
+        lock::BUGS,
+        node::BUGS,
+        session::BUGS,
+        shared::BUGS,
+        repair::BUGS,
+        restart::BUGS,
+        environment::BUGS,
+    ];
     let mut bugs = tables.concat();
 
     // An id such as `M21b` sorts by its area, and then by its number without the suffix.

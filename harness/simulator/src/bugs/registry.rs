@@ -6,7 +6,7 @@
 
 use super::{LockBug, NodeBug, Planted};
 use crate::check::Invariant;
-use crate::model::{Bounds, RepairBug, RepairModel};
+use crate::model::{Bounds, RepairBug, RepairModel, RestartBug, RestartModel};
 use crate::plan::Profile;
 use crate::system::Environment;
 use crate::system::session::SessionBug;
@@ -70,6 +70,8 @@ pub(super) enum FaultySystem {
     /// A bug in the repair of a renewed lock, and the model that supplies the nodes and the
     /// holder's opponent, if any: a rival, or an operator who revokes the lock.
     Repair(RepairModel, RepairBug),
+    /// A bug in how a driver handles a restart, and the model whose promise it breaks.
+    Restart(RestartModel, RestartBug),
 }
 
 /// Starts building an entry. Its system is correct until one of the `in_` methods plants a bug.
@@ -113,6 +115,10 @@ impl EntryBuilder {
 
     pub(super) const fn in_repair(self, model: RepairModel, bug: RepairBug) -> Self {
         Self { system: FaultySystem::Repair(model, bug), ..self }
+    }
+
+    pub(super) const fn in_restart(self, model: RestartModel, bug: RestartBug) -> Self {
+        Self { system: FaultySystem::Restart(model, bug), ..self }
     }
 
     /// Requires that `invariant` finds the bug in `place`. Other invariants may find it too.

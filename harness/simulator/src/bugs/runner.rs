@@ -74,6 +74,9 @@ fn search_in_model(system: FaultySystem, bounds: &Bounds, budget: Budget) -> Ver
         FaultySystem::Repair(model, bug) => {
             judge_search(model.explore_with(Some(bug), bounds, &budget))
         }
+        FaultySystem::Restart(model, bug) => {
+            judge_search(model.explore_with(Some(bug), bounds, &budget))
+        }
         FaultySystem::Session(_) => {
             Verdict::Unknown { why: "the model checker cannot run sessions".to_owned() }
         }
@@ -88,7 +91,7 @@ fn search_in_simulator(system: FaultySystem, campaign: &Campaign) -> Verdict {
             simulate(&system, campaign)
         }
         FaultySystem::Session(bug) => simulate(&Sessions { bug }, campaign),
-        FaultySystem::Repair(..) => {
+        FaultySystem::Repair(..) | FaultySystem::Restart(..) => {
             Verdict::Unknown { why: "only the model checker has this bug".to_owned() }
         }
     }

@@ -9,8 +9,8 @@
 //!
 //! The modules build on each other: `client` and `node` define what one process does, `space`
 //! combines the processes into states and steps, `explore` searches the state space, and `story`
-//! explains a violation. `repair` is a narrower model with its own search, for a lock that is
-//! renewed and repaired.
+//! explains a violation. `repair` and `restart` are narrower models with a search of their own,
+//! `narrow`: for a lock that is renewed and repaired, and for a restart without the guard.
 //!
 //! # Time without clocks
 //!
@@ -50,9 +50,11 @@ mod client;
 mod dissect;
 pub(crate) mod explore;
 mod interner;
+mod narrow;
 mod node;
 pub(crate) mod presets;
 pub(crate) mod repair;
+pub(crate) mod restart;
 mod space;
 pub(crate) mod story;
 mod visited;
@@ -65,4 +67,6 @@ pub use explore::{Budget, Outcome, explore};
 pub(crate) use presets::{only_readers, poller_and_reader, reader_and_writer};
 #[cfg(feature = "bugs")]
 pub(crate) use repair::{RepairBug, RepairModel};
+#[cfg(feature = "bugs")]
+pub(crate) use restart::{RestartBug, RestartModel};
 pub use story::Story;

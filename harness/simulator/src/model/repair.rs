@@ -31,16 +31,14 @@ use redlatch_core::{
     CommandId, Config, Event, Instant, NodeId, NodeList, NodeSet, Op, Renewal, Reply, Token,
 };
 use redlatch_node::internal::{Cell, is_reservation, reservation};
-use rustc_hash::FxHashSet;
 
 use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, TICK_MS, TICK_NANOS};
 use super::client::nonce;
 use super::dissect::{CLIENT_EPOCH, Dissector, TimeFrame, digest, mix};
 use super::explore::{Budget, Outcome};
+use super::narrow::{Narrow, search};
 use super::node::{NodeState, Subscriber};
-use super::story::{STEP, Story};
 use crate::check::{Coverage, Invariant, Situation};
-use crate::history::{History, Process, What};
 
 const NODES: usize = 3;
 /// The node that lacks the key at first.
@@ -138,7 +136,8 @@ impl RepairModel {
     ) -> Result<Outcome, BoundsError> {
         let config = Bounds { nodes: NODES, invariants: Vec::new(), ..bounds.clone() }.config(0)?;
         let config = config.with_renewal(Renewal::up_to(Duration::MAX));
-        Ok(Search { model: self, bug, bounds, config, reached: Reached::default() }.run(budget))
+        let model = Search { model: self, bug, bounds, config, reached: Reached::default() };
+        Ok(search(model, &format!("repair, {self:?}: {}", bounds.name()), budget))
     }
 }
 
@@ -246,67 +245,9 @@ struct Search<'a> {
     reached: Reached,
 }
 
-impl Search<'_> {
-    /// Searches breadth first, so that the story of a violation is as short as possible.
-    fn run(mut self, budget: &Budget) -> Outcome {
-        let started = std::time::Instant::now();
-        let mut visited = FxHashSet::default();
-        // The predecessor of each state, and the step from that predecessor. The initial state has
-        // no entry.
-        let mut trail: Vec<(Option<usize>, Step)> = Vec::new();
-        let mut level = vec![(None, self.initial())];
-        let mut violation = None;
-        let (mut transitions, mut depth, mut widest) = (0, 0, 1);
-
-        'search: while !level.is_empty() && trail.len() < budget.max_states {
-            depth += 1;
-            for (number, state) in std::mem::take(&mut level) {
-                for step in self.steps(&state) {
-                    transitions += 1;
-                    let mut next = state.clone();
-                    if let Err(invariant) = self.take(&mut next, step) {
-                        trail.push((number, step));
-                        violation = Some(self.story(&trail, invariant));
-                        break 'search;
-                    }
-                    if !next.is_final() && visited.insert(next.fingerprint()) {
-                        level.push((Some(trail.len()), next));
-                        trail.push((number, step));
-                    }
-                }
-            }
-            widest = widest.max(level.len());
-        }
-
-        Outcome {
-            name: format!("repair, {:?}: {}", self.model, self.bounds.name()).to_lowercase(),
-            states: trail.len() + 1,
-            transitions,
-            depth,
-            widest,
-            // Clients and nodes are not interned here.
-            parts: (0, 0),
-            threads: 1,
-            elapsed: started.elapsed(),
-            complete: violation.is_none() && level.is_empty(),
-            coverage: self.reached.coverage,
-            missing: self.missing(),
-            violation,
-        }
-    }
-
-    fn missing(&self) -> Vec<&'static str> {
-        let must_notice = !matches!(self.model, RepairModel::Alone | RepairModel::Guarded);
-        [
-            ("repaired", self.reached.has_repaired),
-            ("counted-again", self.reached.has_counted_again),
-            ("renewed-in-vain", self.reached.has_renewed_in_vain || !must_notice),
-            ("handed-over", self.reached.has_handed_over || !self.model.hands_over()),
-        ]
-        .into_iter()
-        .filter_map(|(name, is_reached)| (!is_reached).then_some(name))
-        .collect()
-    }
+impl Narrow for Search<'_> {
+    type State = State;
+    type Step = Step;
 
     fn initial(&mut self) -> State {
         let mut state = State {
@@ -337,7 +278,6 @@ impl Search<'_> {
         state
     }
 
-    /// Returns the steps that are possible in `state`.
     fn steps(&self, state: &State) -> Vec<Step> {
         let mut steps = Vec::new();
         let has_time = state.ticks < self.bounds.extensions;
@@ -399,7 +339,6 @@ impl Search<'_> {
         steps
     }
 
-    /// Takes `step`, or fails with the invariant that it violates.
     fn take(&mut self, state: &mut State, step: Step) -> Result<(), Invariant> {
         match step {
             Step::Deliver(index) => self.deliver(state, index)?,
@@ -451,6 +390,77 @@ impl Search<'_> {
         self.check_exclusion(state)
     }
 
+    fn fingerprint(state: &State) -> Option<u64> {
+        (!state.is_final()).then(|| state.fingerprint())
+    }
+
+    fn describe(&self, state: &State, step: Step) -> String {
+        let run = |index: usize| {
+            let message = state.messages[index];
+            let node = message.id.node();
+            let reply = self.execute(&mut state.clone(), node, &message.op);
+            let is_accepted = matches!(reply, Reply::Accepted { .. });
+            let verb = if is_accepted { "accepts" } else { "rejects" };
+            format!("n{} {verb} {message}", node.index())
+        };
+
+        match step {
+            Step::Deliver(index) if state.messages[index].reply.is_some() => {
+                let message = state.messages[index];
+                format!("c0 gets the reply of n{} to {message}", message.id.node().index())
+            }
+            Step::Deliver(index) if state.messages[index].is_orphan => run(index),
+            Step::Deliver(index) => format!("{}, and c0 gets the reply", run(index)),
+            Step::Execute(index) => format!("{}, and its reply is delayed", run(index)),
+            Step::Tick(_) => format!("{TICK_MS} ms passes"),
+            Step::Expire(node) => format!("the key of n{} expires", node.index()),
+            Step::Crash(node) => format!("n{} crashes, and is back", node.index()),
+            Step::RivalAcquires { without } => {
+                format!("c1 is granted the lock by all nodes but n{}", without.index())
+            }
+            Step::RivalReleases => "c1 releases the lock".to_owned(),
+            Step::RevokerBegins { without } => {
+                format!("c1 begins to revoke the lock, and cannot reach n{}", without.index())
+            }
+            Step::RevokerVisits(node) => {
+                format!("c1 replaces the token on n{}, if it is there", node.index())
+            }
+            Step::StandbyReserves(node) => format!("n{} reserves its key for c2", node.index()),
+            Step::HandOver { has_same_addresses } => {
+                let addresses = if has_same_addresses { "the same" } else { "other" };
+                format!("c0 continues in a process that has {addresses} addresses for the nodes")
+            }
+        }
+    }
+
+    fn describe_violation(&self, invariant: Invariant) -> &'static str {
+        match (invariant, self.model) {
+            (
+                Invariant::Api,
+                RepairModel::Revoked
+                | RepairModel::RevokedBesideStandby
+                | RepairModel::RevokedAndHandedOver,
+            ) => "c0 renews its lock after it was revoked",
+            (Invariant::Api, _) => "c0 renews its lock after c1 was granted it",
+            (Invariant::Mutex, _) => "c0 and c1 believe at once that they hold the lock",
+            _ => "a client believes that it holds the lock, but only a minority backs it",
+        }
+    }
+
+    fn coverage(&self) -> (Coverage, Vec<&'static str>) {
+        let must_notice = !matches!(self.model, RepairModel::Alone | RepairModel::Guarded);
+        let situations = [
+            ("repaired", self.reached.has_repaired),
+            ("counted-again", self.reached.has_counted_again),
+            ("renewed-in-vain", self.reached.has_renewed_in_vain || !must_notice),
+            ("handed-over", self.reached.has_handed_over || !self.model.hands_over()),
+        ];
+        let missing = situations.into_iter().filter(|(_, is_reached)| !is_reached);
+        (self.reached.coverage, missing.map(|(name, _)| name).collect())
+    }
+}
+
+impl Search<'_> {
     /// Replaces the holder's lock with one that has adopted its lease.
     fn hand_over(&mut self, state: &mut State, has_same_addresses: bool) -> Result<(), Invariant> {
         let Some(lease) = state.lock.lease() else { return Ok(()) };
@@ -645,73 +655,6 @@ impl Search<'_> {
 
     fn require(&self, invariant: Invariant, holds: bool) -> Result<(), Invariant> {
         if holds || !self.bounds.invariants.contains(&invariant) { Ok(()) } else { Err(invariant) }
-    }
-
-    /// Replays the steps that lead to the last entry of `trail`, and describes them.
-    fn story(&mut self, trail: &[(Option<usize>, Step)], invariant: Invariant) -> Story {
-        let entries = std::iter::successors(trail.last(), |(from, _)| trail.get((*from)?));
-        let path: Vec<Step> = entries.map(|(_, step)| *step).collect();
-
-        let mut state = self.initial();
-        let mut history = History::recording();
-        let mut steps = Vec::new();
-        for step in path.into_iter().rev() {
-            steps.push(self.describe(&state, step));
-            _ = self.take(&mut state, step);
-        }
-        history.note(steps.len() as u64 * STEP, Process::Harness, What::Violated { invariant });
-
-        let end = match (invariant, self.model) {
-            (
-                Invariant::Api,
-                RepairModel::Revoked
-                | RepairModel::RevokedBesideStandby
-                | RepairModel::RevokedAndHandedOver,
-            ) => "c0 renews its lock after it was revoked",
-            (Invariant::Api, _) => "c0 renews its lock after c1 was granted it",
-            (Invariant::Mutex, _) => "c0 and c1 believe at once that they hold the lock",
-            _ => "a client believes that it holds the lock, but only a minority backs it",
-        };
-        Story { invariant, end: end.to_owned(), steps, history }
-    }
-
-    fn describe(&self, state: &State, step: Step) -> String {
-        let run = |index: usize| {
-            let message = state.messages[index];
-            let node = message.id.node();
-            let reply = self.execute(&mut state.clone(), node, &message.op);
-            let is_accepted = matches!(reply, Reply::Accepted { .. });
-            let verb = if is_accepted { "accepts" } else { "rejects" };
-            format!("n{} {verb} {message}", node.index())
-        };
-
-        match step {
-            Step::Deliver(index) if state.messages[index].reply.is_some() => {
-                let message = state.messages[index];
-                format!("c0 gets the reply of n{} to {message}", message.id.node().index())
-            }
-            Step::Deliver(index) if state.messages[index].is_orphan => run(index),
-            Step::Deliver(index) => format!("{}, and c0 gets the reply", run(index)),
-            Step::Execute(index) => format!("{}, and its reply is delayed", run(index)),
-            Step::Tick(_) => format!("{TICK_MS} ms passes"),
-            Step::Expire(node) => format!("the key of n{} expires", node.index()),
-            Step::Crash(node) => format!("n{} crashes, and is back", node.index()),
-            Step::RivalAcquires { without } => {
-                format!("c1 is granted the lock by all nodes but n{}", without.index())
-            }
-            Step::RivalReleases => "c1 releases the lock".to_owned(),
-            Step::RevokerBegins { without } => {
-                format!("c1 begins to revoke the lock, and cannot reach n{}", without.index())
-            }
-            Step::RevokerVisits(node) => {
-                format!("c1 replaces the token on n{}, if it is there", node.index())
-            }
-            Step::StandbyReserves(node) => format!("n{} reserves its key for c2", node.index()),
-            Step::HandOver { has_same_addresses } => {
-                let addresses = if has_same_addresses { "the same" } else { "other" };
-                format!("c0 continues in a process that has {addresses} addresses for the nodes")
-            }
-        }
     }
 }
 

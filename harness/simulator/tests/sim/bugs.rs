@@ -62,6 +62,11 @@ fn bugs_of_repair_are_found_by_the_model() {
 }
 
 #[test]
+fn a_bug_in_each_part_of_the_restart_rule_is_found_by_the_model() {
+    ["D1", "D2", "D3", "D4"].into_iter().for_each(is_found);
+}
+
+#[test]
 fn there_is_no_verdict_on_a_bug_that_does_not_exist() {
     assert!(run_one("M99", Budget::default()).is_none());
 }

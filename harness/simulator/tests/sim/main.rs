@@ -6,6 +6,7 @@ mod embed;
 mod model;
 mod planted;
 mod repair;
+mod restart;
 #[path = "../../../../tests/simulation/seed.rs"]
 mod seed;
 mod shipped;
