@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use redlatch_core::{
-    Command, CommandId, Event, Hints, Instant, NodeId, NodeList, Op, Reply, Session, Token,
+    Command, CommandId, Event, Hints, Instant, NodeId, NodeList, Op, Reply, Session, Token, wire,
 };
 use redlatch_node::internal::{Cell, Readers};
-use redlatch_node::{Nonce, Notified};
+use redlatch_node::{Nonce, Notified, Value};
 use redlatch_simulator::internal::{Dice, Schedule};
 
 pub(crate) const MS: u64 = 1_000_000;
@@ -189,4 +189,15 @@ impl<E> Kernel<E> {
 /// Returns the `Reply::Unknown` that a session gets for a command whose node is down.
 pub(crate) fn no_reply<E>(id: CommandId) -> Due<E> {
     Due::Input(Input::Answer(id, Reply::Unknown, Hints::default()))
+}
+
+/// Converts a node's reply to a `wire::Value`, and passes it to `read`.
+pub(crate) fn lend<T>(value: &Value, read: impl FnOnce(&wire::Value<'_>) -> T) -> T {
+    let Value::Array(items) = value else { panic!("a script has answered {value:?}") };
+    let items = items.iter().map(|item| match item {
+        Value::Int(int) => wire::Value::Int(*int),
+        Value::Bytes(bytes) => wire::Value::Bytes(bytes),
+        Value::Nil | Value::Status(_) | Value::Array(_) | Value::Error(_) => wire::Value::Nil,
+    });
+    read(&wire::Value::Array(&items.collect::<Vec<_>>()))
 }

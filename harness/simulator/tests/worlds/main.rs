@@ -11,6 +11,7 @@ mod load_map;
 mod once;
 mod queues;
 mod reboots;
+mod restarts;
 #[path = "../../../../tests/simulation/seed.rs"]
 mod seed;
 mod semaphore;

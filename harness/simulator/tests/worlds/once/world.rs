@@ -7,14 +7,14 @@ use redlatch_core::internal::recipes::Failure;
 use redlatch_core::internal::recipes::mark::{MarkEnd, MarkRound, Marking};
 use redlatch_core::internal::recipes::once::{self, Contest, Step};
 use redlatch_core::internal::settings::MAX_REQUESTS;
-use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, Wire};
+use redlatch_core::wire::{Answer, Dialect, Form, Keys, Wire};
 use redlatch_core::{
     Cause, Command, CommandId, Config, Event, Instant, Lease, NodeId, Op, Quorum, Renewal, Reply,
     Session, Token, Ttl,
 };
 use redlatch_node::{Key, Node, Value, no_listener};
 
-use crate::kernel::{Due, EPOCH_MS, Kernel, MS, Output};
+use crate::kernel::{Due, EPOCH_MS, Kernel, MS, Output, lend};
 
 pub(crate) const KEEP: Duration = Duration::from_secs(3_600);
 const NAME: &[u8] = b"job@1";
@@ -684,15 +684,4 @@ fn wire() -> Wire<'static> {
 
 fn nanos(duration: Duration) -> u64 {
     duration.as_nanos() as u64
-}
-
-/// Converts a node's reply to a `wire::Value`, and passes it to `read`.
-fn lend<T>(value: &Value, read: impl FnOnce(&wire::Value<'_>) -> T) -> T {
-    let Value::Array(items) = value else { panic!("a script has answered {value:?}") };
-    let items = items.iter().map(|item| match item {
-        Value::Int(int) => wire::Value::Int(*int),
-        Value::Bytes(bytes) => wire::Value::Bytes(bytes),
-        Value::Nil | Value::Status(_) | Value::Array(_) | Value::Error(_) => wire::Value::Nil,
-    });
-    read(&wire::Value::Array(&items.collect::<Vec<_>>()))
 }

@@ -1,0 +1,399 @@
+//! The applications: locks, jobs, permits and revocations, each with its shipped recipe.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::ops::Range;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use redlatch_core::internal::inspection::Sighting;
+use redlatch_core::internal::load::Link;
+use redlatch_core::internal::recipes::mark::{MarkRound, Marking};
+use redlatch_core::internal::recipes::once::{self, Contest};
+use redlatch_core::internal::recipes::revoke::{RevocationEnd, Survey};
+use redlatch_core::internal::recipes::{Failure, semaphore};
+use redlatch_core::{
+    Cause, Config, Event, Instant, Lease, NodeId, NodeSet, Op, Proposal, Renewal, Retry, Session,
+    Token, Ttl,
+};
+use redlatch_node::Value;
+use redlatch_node::internal::is_reservation;
+use redlatch_simulator::internal::Dice;
+
+use super::plan::{Bug, Call, Kind, NAME, Plan, SECOND};
+use super::world::{Own, World, encode, wire};
+use crate::kernel::{EPOCH_MS, MS, lend};
+
+const KEEP: Duration = Duration::from_hours(1);
+const PERMITS: [&str; 2] = ["permit:1", "permit:2"];
+
+#[derive(Debug)]
+pub(super) struct Outcome {
+    pub(super) call: Call,
+    pub(super) end: End,
+    pub(super) ended_at: u64,
+    pub(super) tenure: Option<Tenure>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum End {
+    Finished,
+    Lost,
+    Failed(Cause),
+    Vetoed,
+    /// A recipe has failed, or a revocation has found no lock.
+    GaveUp,
+    SkippedAsRunning,
+    SkippedAsDone,
+    /// `is_back` means that a revoked token was on a majority five seconds later.
+    Revoked {
+        at: u64,
+        is_back: bool,
+    },
+}
+
+/// The time for which a call has relied on a lock.
+#[derive(Debug)]
+pub(super) struct Tenure {
+    pub(super) name: String,
+    pub(super) fence: u64,
+    /// From the grant to the release or the loss.
+    pub(super) lease: Range<u64>,
+    pub(super) stopped_at: u64,
+    pub(super) is_warned: bool,
+    /// When the last successful extension was sent.
+    pub(super) extended_from: u64,
+}
+
+/// Runs all calls of `plan`, and returns their outcomes in the same order.
+pub(super) fn run(plan: &Plan) -> Vec<Outcome> {
+    let world = &RefCell::new(World::new(plan));
+    let start = |(index, call): (usize, &Call)| {
+        let dice = Dice::new(plan.seed.wrapping_mul(100) + index as u64);
+        Box::pin(Caller { world, call: *call, index, dice, tenure: None }.run())
+    };
+    let mut tasks: Vec<_> = plan.calls.iter().enumerate().map(start).collect();
+    let mut outcomes: Vec<_> = tasks.iter().map(|_| None).collect();
+    for call in &plan.calls {
+        world.borrow_mut().kernel.at(call.at, call.client, Own::Wake);
+    }
+
+    let context = &mut Context::from_waker(Waker::noop());
+    while outcomes.iter().any(Option::is_none) {
+        let client = world.borrow_mut().advance().expect("no call hangs");
+        let now = world.borrow().kernel.now();
+        for ((task, outcome), call) in tasks.iter_mut().zip(&mut outcomes).zip(&plan.calls) {
+            let is_running = call.at <= now && outcome.is_none();
+            if call.client == client
+                && is_running
+                && let Poll::Ready(result) = task.as_mut().poll(context)
+            {
+                *outcome = Some(result);
+            }
+        }
+    }
+    outcomes.into_iter().flatten().collect()
+}
+
+struct Caller<'a> {
+    world: &'a RefCell<World<'a>>,
+    call: Call,
+    index: usize,
+    dice: Dice,
+    tenure: Option<Tenure>,
+}
+
+impl Caller<'_> {
+    async fn run(mut self) -> Outcome {
+        let end = match self.call.kind {
+            Kind::Write => self.lock(NAME, self.config()).await,
+            Kind::Read => self.lock(NAME, self.config().shared()).await,
+            Kind::Alone => self.lock(&self.index.to_string(), self.config()).await,
+            Kind::Job => self.job().await,
+            Kind::Permit => self.permit().await,
+            Kind::Revoke | Kind::RevokeNow => self.revoke().await,
+        };
+        Outcome { call: self.call, end, ended_at: self.now(), tenure: self.tenure }
+    }
+
+    async fn lock(&mut self, name: &str, config: Config) -> End {
+        match self.acquire(name, config.with_retry(self.call.retry)).await {
+            Ok(lock) => self.work_and_release(lock).await,
+            Err(end) => end,
+        }
+    }
+
+    async fn permit(&mut self) -> End {
+        let quorum = self.world.borrow().quorum;
+        let (wait, seed) = (self.call.retry.wait(), self.dice.next() as u32);
+        let mut search = semaphore::Search::new(quorum, Link::Requests, PERMITS.len(), wait, seed);
+        loop {
+            match search.next(Duration::from_nanos(self.now() - self.call.at)) {
+                semaphore::Step::Try(permit) => {
+                    match self.acquire(PERMITS[permit - 1], self.config()).await {
+                        Ok(lock) => return self.work_and_release(lock).await,
+                        Err(end) => search.handle_failure(failure(end), quorum.nodes()),
+                    }
+                }
+                semaphore::Step::Read { after, nodes } => {
+                    self.sleep(after).await;
+                    let read = ["MGET"].into_iter().chain(PERMITS).map(Vec::from).collect();
+                    for (node, value) in self.query(nodes, read).await {
+                        let Some(Value::Array(keys)) = value else { continue };
+                        let text = |key| if let Value::Bytes(it) = key { it } else { Vec::new() };
+                        search.handle_keys(node, &Vec::from_iter(keys.into_iter().map(text)));
+                    }
+                }
+                semaphore::Step::Fail => return End::GaveUp,
+            }
+        }
+    }
+
+    async fn job(&mut self) -> End {
+        let (quorum, config) =
+            (self.world.borrow().quorum, once::winner(self.config(), KEEP, false));
+        let wait = Some(self.call.retry.wait()).filter(|wait| !wait.is_zero());
+        let mut contest = Contest::new(self.instant(), quorum, KEEP, wait, false);
+        loop {
+            match contest.next(self.instant(), self.dice.next() as u8) {
+                once::Step::Attempt { after } => {
+                    self.sleep(after).await;
+                    match self.win(&mut contest, config).await {
+                        Ok(lock) => return self.work_and_mark(lock).await,
+                        Err(failure) => contest.handle_failure(self.instant(), failure),
+                    }
+                }
+                once::Step::Look { after, nodes } => {
+                    self.sleep(after).await;
+                    for (node, sighting) in self.look(nodes).await {
+                        sighting.map(|it| contest.handle_sighting(self.instant(), node, &it));
+                    }
+                }
+                once::Step::Done => return End::SkippedAsDone,
+                once::Step::Running => return End::SkippedAsRunning,
+                once::Step::Blocked(_) | once::Step::Fail => return End::GaveUp,
+            }
+        }
+    }
+
+    /// Claims the job, and extends the claim to the winner's ttl.
+    async fn win(&mut self, contest: &mut Contest, config: Config) -> Result<usize, Failure> {
+        let claim = self.acquire(NAME, once::claim(config)).await.map_err(failure)?;
+        let lease = self.hand_over(claim).expect("it was just granted");
+
+        let session = Session::adopt(config, self.instant(), &lease);
+        let lock = self.world.borrow_mut().add(self.call.client, NAME, session);
+        self.world.borrow_mut().input(lock, |session, _, now| _ = session.extend(now));
+        if let Event::Extended(_) = self.until(|world| world.locks[lock].event).await {
+            let locks = &mut self.world.borrow_mut().locks;
+            locks[lock].is_warned = locks[claim].is_warned;
+            return Ok(lock);
+        }
+
+        contest.handle_failed_extension(lease.token);
+        self.release(lock);
+        Err(Failure::Outage)
+    }
+
+    async fn work_and_mark(&mut self, lock: usize) -> End {
+        if self.work(lock).await == End::Lost {
+            return End::Lost;
+        }
+        let (finished_at, quorum) = (self.instant(), self.world.borrow().quorum);
+        let on_probation = self.world.borrow().locks[lock].session.on_probation();
+        let Some(lease) = self.hand_over(lock) else { return End::Lost };
+
+        let validity = lease.valid_until.saturating_duration_since(finished_at);
+        let mut marking = Marking { on_probation, ..Marking::new(quorum, KEEP, validity, false) };
+        let elapsed = || self.instant().saturating_duration_since(finished_at);
+        while let Ok(round) = marking.next(elapsed(), false) {
+            self.mark(&mut marking, round, lease.token).await;
+            let fills = marking.take_fills(elapsed(), true);
+            self.mark(&mut marking, fills, lease.token).await;
+        }
+        End::Finished
+    }
+
+    async fn mark(&self, marking: &mut Marking, round: MarkRound, token: Token) {
+        self.sleep(round.after).await;
+        for (node, is_stored) in self.run_op(round.nodes, round.op(token)).await {
+            if let Some(is_stored) = is_stored {
+                marking.handle_answer(node, is_stored);
+            }
+        }
+    }
+
+    async fn revoke(&mut self) -> End {
+        let (quorum, token) = (self.world.borrow().quorum, Token::revoking(self.nonce()));
+        let survey = Survey { token, is_foreign: false, reads: self.look(quorum.nodes()).await };
+        let mut revocation = survey.begin(quorum).expect("only locks");
+        let end = loop {
+            let pass = match revocation.next_pass() {
+                Ok(pass) => pass,
+                Err(end) => break end,
+            };
+            for (node, is_replaced) in self.run_op(pass.nodes, survey.op(pass)).await {
+                revocation.handle_reply(node, is_replaced);
+            }
+        };
+        if end != RevocationEnd::Revoked {
+            return End::GaveUp;
+        }
+
+        let at = self.now();
+        if self.call.kind == Kind::RevokeNow {
+            self.run_op(quorum.nodes(), Op::Release { token, position: None }).await;
+        }
+        self.sleep(Duration::from_secs(5)).await;
+
+        let tokens = survey.reads.iter().filter_map(|(_, key)| key.as_ref()?.token);
+        let mut writers = tokens.filter(|token| *token != Token::READERS && !is_reservation(token));
+        End::Revoked { at, is_back: writers.any(|it| self.world.borrow().is_on_majority(NAME, it)) }
+    }
+
+    // What all recipes share.
+
+    async fn acquire(&mut self, name: &str, config: Config) -> Result<usize, End> {
+        let (client, nonce, plan) = (self.call.client, self.nonce(), self.world.borrow().plan);
+        let proposal = Proposal::from_unix_micros(EPOCH_MS * 1_000 + self.now() / 1_000);
+        let lock = self.world.borrow_mut().add(client, name, Session::new(config));
+        self.world.borrow_mut().input(lock, |session, list, now| {
+            session.acquire_on(now, list, nonce, proposal.ok()).expect("it is idle");
+            if plan.clients[client].listens {
+                session.handle_listening(now, config.quorum().nodes());
+            }
+        });
+
+        if plan.bug == Some(Bug::FailsInGrace) {
+            self.sleep(Duration::from_millis(100)).await;
+            let lock = &self.world.borrow().locks[lock];
+            if lock.session.is_waiting() && lock.event.is_none() {
+                return Err(End::Failed(Cause::NoQuorum));
+            }
+        }
+
+        self.until(|world| match world.locks[lock].event? {
+            Event::Failed { .. } if world.locks[lock].session.veto().is_some() => {
+                Some(Err(End::Vetoed))
+            }
+            Event::Failed { cause, .. } => Some(Err(End::Failed(cause))),
+            Event::Retrying { .. } => None,
+            Event::Granted(_) | Event::Extended(_) | Event::AtRisk { .. } => Some(Ok(lock)),
+            Event::Lost { .. } | Event::Released(_) => Some(Err(End::Lost)),
+        })
+        .await
+    }
+
+    async fn work_and_release(&mut self, lock: usize) -> End {
+        let end = self.work(lock).await;
+        self.release(lock);
+        end
+    }
+
+    /// Works until the call is done or has stopped after a loss, and records the tenure.
+    async fn work(&mut self, lock: usize) -> End {
+        let lease = |world: &World<'_>| world.locks[lock].session.lease();
+        let granted_at = self.now();
+        let Lease { token, fence, .. } = lease(&self.world.borrow()).expect("it is held");
+        let is_warned = self.world.borrow().locks[lock].is_warned;
+
+        let is_lost = self.within(self.call.work, |world| lease(world).is_none()).await;
+        let lease = granted_at..self.now();
+        let name = self.world.borrow().locks[lock].name.clone();
+        if is_lost {
+            self.sleep(Duration::from_nanos(self.call.stop)).await;
+        }
+
+        let extended_from = self.world.borrow().locks[lock].extended_from;
+        let (fence, stopped_at) = (fence.expect("a fence").get(), self.now());
+        if is_lost && !token.is_shared() && self.world.borrow().plan.bug == Some(Bug::RewritesKey) {
+            let (nodes, ttl) = (self.config().quorum().nodes(), self.config().ttl());
+            self.query(nodes, encode(&name, &Op::Repair { token, ttl })).await;
+        }
+        self.tenure = Some(Tenure { name, fence, lease, stopped_at, is_warned, extended_from });
+        if is_lost { End::Lost } else { End::Finished }
+    }
+
+    fn release(&self, lock: usize) {
+        self.world.borrow_mut().input(lock, |session, _, now| _ = session.release(now));
+    }
+
+    fn hand_over(&self, lock: usize) -> Option<Lease> {
+        let now = self.instant();
+        self.world.borrow_mut().locks[lock].session.hand_over(now)
+    }
+
+    async fn look(&self, nodes: NodeSet) -> Vec<(NodeId, Option<Sighting>)> {
+        let mut buffer = [0; 256];
+        let args = wire(NAME).encode_look(false, &mut buffer).expect("a command");
+        let replies = self.query(nodes, args.as_slice().iter().map(|it| it.to_vec()).collect());
+        let read = |value: Option<Value>| lend(&value?, Sighting::of);
+        replies.await.into_iter().map(|(node, value)| (node, read(value))).collect()
+    }
+
+    /// Returns whether each node has accepted `op`, or `None` for a node that has failed.
+    async fn run_op(&self, nodes: NodeSet, op: Op) -> Vec<(NodeId, Option<bool>)> {
+        let replies = self.query(nodes, encode(NAME, &op)).await;
+        let is_accepted = |value| value == Value::ints([1]) || value == Value::Status("OK");
+        replies.into_iter().map(|(node, value)| (node, value.map(is_accepted))).collect()
+    }
+
+    /// Sends a command to `nodes`, and waits up to a second for their replies.
+    async fn query(&self, nodes: NodeSet, args: Vec<Vec<u8>>) -> Vec<(NodeId, Option<Value>)> {
+        let send = |node: NodeId| {
+            (node, self.world.borrow_mut().query(self.call.client, node.index(), args.clone()))
+        };
+        let queries: Vec<_> = nodes.iter().map(send).collect();
+        self.within(SECOND, |world| queries.iter().all(|it| world.queries[it.1].is_some())).await;
+
+        let reply = |query: usize| self.world.borrow_mut().queries[query].take().flatten();
+        queries.iter().map(|(node, query)| (*node, reply(*query))).collect()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        self.within(duration.as_nanos() as u64, |_| false).await;
+    }
+
+    /// Waits for a condition, and returns `false` if it has not come true in time.
+    async fn within(&self, nanos: u64, condition: impl Fn(&World<'_>) -> bool) -> bool {
+        let deadline = self.now() + nanos;
+        self.world.borrow_mut().kernel.at(deadline, self.call.client, Own::Wake);
+        self.until(|world| {
+            let is_true = condition(world);
+            (is_true || world.kernel.now() >= deadline).then_some(is_true)
+        })
+        .await
+    }
+
+    async fn until<T>(&self, result: impl Fn(&World<'_>) -> Option<T>) -> T {
+        poll_fn(|_| result(&self.world.borrow()).map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    /// Returns the call's configuration, for one attempt.
+    fn config(&self) -> Config {
+        let World { quorum, plan, .. } = *self.world.borrow();
+        let config = Config::new(quorum, Ttl::from_millis(self.call.ttl / MS).expect("a ttl"));
+        let timeout = Duration::from_nanos(plan.node_timeout);
+        let config = config.and_then(|it| it.with_node_timeout(timeout)).expect("legal times");
+
+        let config = config.with_retry(Retry::never());
+        if self.call.renews { config.with_renewal(Renewal::up_to(Duration::MAX)) } else { config }
+    }
+
+    fn nonce(&mut self) -> [u8; 16] {
+        [(); 16].map(|()| self.dice.next() as u8)
+    }
+
+    fn now(&self) -> u64 {
+        self.world.borrow().kernel.now()
+    }
+
+    fn instant(&self) -> Instant {
+        Instant::from_nanos(self.now())
+    }
+}
+
+const fn failure(end: End) -> Failure {
+    let is_contended = matches!(end, End::Vetoed | End::Failed(Cause::Contended { .. }));
+    if is_contended { Failure::Contended } else { Failure::Outage }
+}

@@ -1,0 +1,274 @@
+//! Draws the clients, calls and faults of a run. All times are in ns.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use redlatch_core::Retry;
+use redlatch_simulator::internal::Dice;
+
+use crate::kernel::MS;
+
+pub(super) const SECOND: u64 = 1_000 * MS;
+/// The longest time that work takes to stop after its lock is lost.
+pub(super) const MAX_STOP: u64 = 300 * MS;
+/// The lock that the calls compete for.
+pub(super) const NAME: &str = "report";
+const FIRST_CALL_AT: u64 = 100 * MS;
+const CLIENTS: usize = 4;
+
+#[derive(Clone, Debug)]
+pub(super) struct Plan {
+    pub(super) seed: u64,
+    pub(super) nodes: usize,
+    pub(super) node_timeout: u64,
+    /// Until then, the last nodes have another key, so a holder gets only a bare majority.
+    pub(super) leftover_until: u64,
+    pub(super) clients: Vec<Client>,
+    pub(super) crashes: Vec<Crash>,
+    pub(super) calls: Vec<Call>,
+    pub(super) bug: Option<Bug>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Client {
+    /// Without the rule, a client ignores `INFO`.
+    pub(super) has_rule: bool,
+    pub(super) listens: bool,
+    pub(super) links: Vec<Link>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Link {
+    pub(super) one_way: u64,
+    /// The messages of this period arrive at its end.
+    pub(super) stall: Range<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Crash {
+    pub(super) node: usize,
+    pub(super) at: u64,
+    pub(super) back_at: u64,
+    pub(super) loading: u64,
+    /// When the node saves the snapshot that it will load. With `None`, it restarts empty.
+    pub(super) saved_at: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Call {
+    pub(super) client: usize,
+    pub(super) at: u64,
+    pub(super) kind: Kind,
+    pub(super) ttl: u64,
+    pub(super) retry: Retry,
+    pub(super) renews: bool,
+    pub(super) work: u64,
+    /// How long the work goes on after its lock is lost.
+    pub(super) stop: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Kind {
+    Write,
+    Read,
+    Job,
+    Permit,
+    Revoke,
+    RevokeNow,
+    /// Takes a lock that no other call wants.
+    Alone,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Bug {
+    /// The driver hides rejections from an attempt.
+    NoVeto,
+    /// The driver presents a restarted server as one that loaded a snapshot some seconds ago.
+    NoGrace,
+    /// The driver reports a restart only to locks that are held.
+    KeepsVote,
+    /// The driver reports a restart only to locks that are not held.
+    NoEarlyRenewal,
+    /// A holder that has lost its lock writes its key again, to keep other clients out.
+    RewritesKey,
+    /// A node's clock is a minute behind after a restart.
+    ClockResets,
+    /// The driver ends a call whose attempt is postponed.
+    FailsInGrace,
+}
+
+impl Plan {
+    pub(super) fn draw(seed: u64) -> Self {
+        let dice = &mut Dice::new(seed);
+        let nodes = dice.pick(&[1, 1, 2, 3, 3, 3, 5]);
+        let mut plan = Self::calm(seed, nodes);
+        plan.node_timeout = dice.pick(&[500 * MS, 2 * SECOND]);
+        plan.leftover_until = dice.pick(&[0, SECOND, SECOND]);
+
+        for client in &mut plan.clients {
+            (client.has_rule, client.listens) = (dice.chance(900), dice.chance(500));
+            let has_stalls = dice.chance(300);
+            for link in &mut client.links {
+                link.one_way = dice.between(MS / 10, 20 * MS);
+                if has_stalls && dice.chance(400) {
+                    let from = dice.between(0, 4 * SECOND);
+                    link.stall = from..from + up_to(dice, &[2, 100]);
+                }
+            }
+        }
+
+        plan.draw_crashes(dice);
+        plan.draw_calls(dice);
+        if nodes == 3 && dice.chance(200) {
+            plan.stage_slow_attempt(dice);
+        }
+        plan
+    }
+
+    /// Creates a plan without calls or faults.
+    pub(super) fn calm(seed: u64, nodes: usize) -> Self {
+        let links = vec![Link { one_way: MS, stall: 0..0 }; nodes];
+        Self {
+            seed,
+            nodes,
+            node_timeout: 500 * MS,
+            leftover_until: 0,
+            clients: vec![Client { has_rule: true, listens: false, links }; CLIENTS],
+            crashes: Vec::new(),
+            calls: Vec::new(),
+            bug: None,
+        }
+    }
+
+    pub(super) fn without_rule(mut self) -> Self {
+        self.clients.iter_mut().for_each(|client| client.has_rule = false);
+        self
+    }
+
+    /// Returns `true` if a snapshot or a late command may bring back what clients have deleted.
+    pub(super) fn excuses_harm(&self) -> bool {
+        let rolls_back = self.crashes.iter().any(|it| it.saved_at.is_some_and(|at| at < it.at));
+        let mut links = self.clients.iter().flat_map(|client| &client.links);
+        rolls_back || links.any(|link| !link.stall.is_empty())
+    }
+
+    pub(super) fn loses_data(&self) -> bool {
+        self.crashes.iter().any(|crash| crash.saved_at != Some(crash.at))
+    }
+
+    /// Draws one crash, a crash of all nodes together, or several crashes in a row.
+    fn draw_crashes(&mut self, dice: &mut Dice) {
+        let (count, is_together) =
+            dice.pick(&[(1, false), (1, false), (self.nodes, true), (self.nodes + 1, false)]);
+        let first_node = dice.between(0, self.nodes as u64 - 1) as usize;
+        let snapshots = dice.pick(&[0, 0, 500, 1_000]);
+        let max_age = dice.pick(&[0, 3 * SECOND, 3 * SECOND]);
+
+        let mut at = dice.between(SECOND, 5 * SECOND);
+        for index in 0..count {
+            let has_snapshot = dice.chance(snapshots);
+            let saved_at = has_snapshot.then(|| at.saturating_sub(dice.between(0, max_age)));
+            let loading = if has_snapshot { dice.pick(&[0, 150 * MS, 3 * SECOND]) } else { 0 };
+            let back_at = at + dice.between(MS, 2 * SECOND);
+
+            let node = (first_node + index) % self.nodes;
+            self.crashes.push(Crash { node, at, back_at, loading, saved_at });
+            if !is_together {
+                at = back_at + dice.between(MS, 3 * SECOND);
+            }
+        }
+    }
+
+    fn draw_calls(&mut self, dice: &mut Dice) {
+        use Kind::{Alone, Job, Permit, Read, Revoke, RevokeNow, Write};
+        let kinds = dice.pick(&[&[Write][..], &[Write, Read], &[Job], &[Permit]]);
+        let Crash { back_at, loading, .. } = self.crashes[0];
+
+        // The first call holds the lock across the crash, unless its work is brief.
+        let work = dice.pick(&[SECOND, 6 * SECOND, 12 * SECOND, 70 * SECOND]);
+        self.calls.push(Call { at: FIRST_CALL_AT, client: 0, work, ..Call::draw(dice, kinds) });
+
+        for _ in 0..6 {
+            let after = dice.pick(&[0, 0, back_at, back_at + loading, back_at + 55 * SECOND]);
+            let at = after + up_to(dice, &[1, 8]);
+            self.calls.push(Call { at, ..Call::draw(dice, kinds) });
+        }
+        for _ in 0..2 {
+            let at = back_at - SECOND + up_to(dice, &[2, 5]);
+            self.calls.push(Call { at, ..Call::draw(dice, &[Alone]) });
+        }
+        if kinds[0] == Write && dice.chance(400) {
+            let at = back_at - SECOND + up_to(dice, &[2, 5]);
+            self.calls.push(Call { at, ..Call::draw(dice, &[Revoke, RevokeNow]) });
+        }
+    }
+
+    /// Restarts a node during the first call's attempt, which chance alone rarely does. The second
+    /// node replies late, the third is down, and the next client does not hear the second.
+    fn stage_slow_attempt(&mut self, dice: &mut Dice) {
+        let crash = |node, at, back_at| Crash { node, at, back_at, loading: 0, saved_at: None };
+        self.crashes = vec![
+            crash(0, 200 * MS, dice.between(201 * MS, SECOND)),
+            crash(2, 50 * MS, dice.between(SECOND, 3 * SECOND)),
+        ];
+        self.node_timeout = 2 * SECOND;
+        self.clients[0].links[1].stall = FIRST_CALL_AT + 1..dice.between(SECOND, 2 * SECOND);
+        self.clients[1].links[1].stall = 0..100 * SECOND;
+
+        // Let that client see both servers before they restart.
+        self.calls.push(Call { client: 1, at: 0, ..Call::draw(dice, &[Kind::Alone]) });
+    }
+}
+
+impl Link {
+    pub(super) fn stalls_in(&self, period: &Range<u64>) -> bool {
+        self.stall.start <= period.end && period.start < self.stall.end
+    }
+}
+
+impl Call {
+    /// A renewed lock whose work stops immediately when it is lost.
+    pub(super) const WRITE: Self = Self {
+        client: 0,
+        at: 0,
+        kind: Kind::Write,
+        ttl: 30 * SECOND,
+        retry: Retry::within(Duration::from_secs(20)),
+        renews: true,
+        work: 20 * SECOND,
+        stop: 0,
+    };
+
+    /// Returns `true` if the call has a deadline that not even the grace may overrun.
+    pub(super) fn has_deadline(&self) -> bool {
+        self.retry == self.retry.ending_in_time()
+    }
+
+    fn draw(dice: &mut Dice, kinds: &[Kind]) -> Self {
+        let (brief, patient) = (Duration::from_millis(700), Duration::from_secs(8));
+        let brief = Retry::within(brief);
+        let kind = dice.pick(kinds);
+        Self {
+            client: dice.between(1, CLIENTS as u64 - 1) as usize,
+            at: 0,
+            kind,
+            ttl: dice.pick(&[5, 10, 30, 90]) * SECOND,
+            retry: dice.pick(&[
+                Retry::never(),
+                brief,
+                brief.ending_in_time(),
+                Retry::within(patient),
+                Retry::within(patient),
+            ]),
+            renews: dice.chance(600) || kind == Kind::Job,
+            work: up_to(dice, &[1, 4]),
+            stop: dice.pick(&[0, MAX_STOP]),
+        }
+    }
+}
+
+/// Returns a time up to one of these limits, which are in seconds.
+fn up_to(dice: &mut Dice, limits: &[u64]) -> u64 {
+    let limit = dice.pick(limits);
+    dice.between(MS, limit * SECOND)
+}
