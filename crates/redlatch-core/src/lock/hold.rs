@@ -38,6 +38,17 @@ pub(crate) struct Hold {
     /// extension is retried soon (R23). The instant is when the next failure is reported, so that
     /// the application hears of no more failures than without the restart.
     after_restart: Option<Instant>,
+    double: Option<DoubleExtension>,
+}
+
+/// An adopter's own extension during an inherited probation (R22). It has two rounds, and waits for
+/// the nodes on probation, because a probation takes two extensions. It would otherwise never end
+/// if each owner extends the lease once and passes it on, as `redlatch extend` does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct DoubleExtension {
+    is_second: bool,
+    /// The nodes on probation that have not replied in this round.
+    awaited: NodeSet,
 }
 
 /// The latest extension that `extend_for` has requested with a ttl longer than the lock's.
@@ -127,6 +138,7 @@ impl Hold {
             repairs: Repairs::default(),
             renewal_due_at: Instant::MAX,
             after_restart: None,
+            double: None,
         };
         if hold.makes_repairs(config) {
             hold.renewal_due_at = renewal::after(now, config.validity_nanos());
@@ -257,11 +269,16 @@ impl Hold {
             config.quorum().nodes().minus(self.sent_to).union(self.on_probation());
         self.extension = Extension::Running(round);
 
+        let awaited = self.repairs.inherited(config.quorum());
+        let is_second = is_due && self.double.is_some_and(|it| it.is_second);
+        let is_double = is_second || !is_due && !awaited.is_empty();
+        self.double = is_double.then_some(DoubleExtension { is_second, awaited });
+
         if self.makes_repairs(config) {
             // Only a renewal triggers repairs. The application may hand the lock over right after
             // an extension of its own, and then no client would release a late repair. The timer
             // also retries a failed `extend_for`, which has a longer ttl.
-            let is_timed = is_due && self.wanted_ttl(config) == config.ttl();
+            let is_timed = is_due && !is_second && self.wanted_ttl(config) == config.ttl();
             let is_renewal = is_timed || now >= self.renewal_due_at;
             if is_renewal {
                 self.renewal_due_at = renewal::after(now, config.validity_nanos());
@@ -393,6 +410,10 @@ impl Hold {
         }
 
         let Extension::Running(round) = &mut self.extension else { return };
+        if let Some(double) = self.double.as_mut().filter(|_| id.round == round.number) {
+            double.awaited.remove(id.node);
+        }
+
         // R7: a reply votes only in its own round. R22: a node on probation does not vote.
         let may_vote = !self.repairs.on_probation().contains(id.node);
         if id.kind == Kind::Extend && id.round == round.number && may_vote {
@@ -419,9 +440,21 @@ impl Hold {
         let Extension::Running(round) = &mut self.extension else { return None };
         round.expire(now);
 
-        let Round { sent, tally, .. } = *round;
-        match self.repairs.verdict(config.quorum(), &tally) {
+        let Round { sent, tally, deadline, .. } = *round;
+        let verdict = self.repairs.verdict(config.quorum(), &tally);
+        let is_awaited = now < deadline && self.double.is_some_and(|it| !it.awaited.is_empty());
+        if verdict == Verdict::Won && is_awaited {
+            return None;
+        }
+
+        let double = self.double.take_if(|_| verdict != Verdict::Pending);
+        match verdict {
             Verdict::Pending => None,
+            // The first round has extended the lease.
+            Verdict::Failed if double.is_some_and(|it| it.is_second) => {
+                self.schedule_renewal(config, now);
+                Some(Event::Extended(self.lease(config)))
+            }
             Verdict::Won => {
                 // R22: `on_reply` has recorded no promise, because any node might be on probation.
                 if self.repairs.needs_all_nodes() {
@@ -439,6 +472,13 @@ impl Hold {
                 self.after_restart = None;
                 self.repairs.on_won();
                 self.end_probation(config);
+                if double.is_some_and(|it| !it.is_second) && self.repairs.can_pass() {
+                    self.double =
+                        Some(DoubleExtension { is_second: true, awaited: NodeSet::EMPTY });
+                    self.extension = Extension::Due(now);
+                    return None;
+                }
+
                 self.schedule_renewal(config, now);
                 Some(Event::Extended(self.lease(config)))
             }

@@ -81,6 +81,16 @@ impl Repairs {
         if self.needs_all_nodes() { quorum.nodes() } else { self.on_probation }
     }
 
+    /// Returns the nodes that may be on a probation that a previous owner of the lease has begun.
+    pub(super) const fn inherited(&self, quorum: Quorum) -> NodeSet {
+        if self.has_repaired { NodeSet::EMPTY } else { self.suspects(quorum) }
+    }
+
+    /// Returns `true` if the next extension can end a probation.
+    pub(super) const fn can_pass(&self) -> bool {
+        self.unanimous_left == 1 || !self.restored.is_empty()
+    }
+
     pub(super) const fn needs_all_nodes(&self) -> bool {
         self.unanimous_left > 0
     }

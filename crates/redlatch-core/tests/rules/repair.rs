@@ -50,6 +50,11 @@ fn extend(rig: &mut Rig, replies: [Reply; 3]) -> bool {
     rig.at(rig.now().as_nanos() / 1_000_000 + 1).extend().expect("it is held");
     rig.commands();
     rig.reply_in_order(&replies);
+    // During a probation, an adopter's extension has a second round.
+    if rig.lock.poll_timeout() == Some(rig.now()) {
+        rig.sleep();
+        rig.reply_in_order(&replies);
+    }
 
     let is_longer = rig.lock.lease().is_some_and(|lease| lease.valid_until > before);
     assert_eq!(matches!(rig.event(), Some(Event::Extended(_))), is_longer);
@@ -190,15 +195,15 @@ fn an_adopter_counts_all_nodes_but_the_one_on_probation_in_any_order() {
 }
 
 #[test]
-fn two_extensions_of_an_adopter_end_a_probation() {
+fn one_extension_of_an_adopter_ends_a_probation() {
     for addresses in [ADDRESSES, ["x:1", "y:1", "z:1"], [""; 3]] {
-        for extensions in 0..3 {
+        for extensions in 0..2 {
             let mut rig = hand_over(&repairing(), ADDRESSES, addresses);
             for _ in 0..extensions {
                 assert!(extend(&mut rig, [YES; 3]));
             }
 
-            let has_passed = extensions == 2;
+            let has_passed = extensions == 1;
             assert_eq!(rig.lock.probation(&list(addresses)) == 0, has_passed);
             let mut next = hand_over(&rig, addresses, ADDRESSES);
             assert_eq!(extend(&mut next, [YES, NO, YES]), has_passed, "{addresses:?}");
