@@ -23,7 +23,7 @@
 //! every node: the first shows that all have the token, and the second ends any probation.
 
 use crate::command::{CommandId, Kind, Reply};
-use crate::quorum::{NodeId, NodeSet, Quorum, Tally, Verdict};
+use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict};
 use crate::renewal;
 use crate::time::Instant;
 
@@ -42,19 +42,20 @@ pub(super) struct Repairs {
     /// How many more extensions every node must accept, because an adopted lease has nodes on
     /// probation that this client cannot identify. Until then, `on_probation` is empty.
     unanimous_left: u8,
-    /// The latest extension, except that only a renewal replaces a renewal that was won. It is
-    /// `None` before the first one, and for a lock that neither makes repairs nor was adopted
-    /// during a probation.
-    latest: Option<Extension>,
+    /// The latest extension of each kind. Work may extend its lock more often than a distant node
+    /// can reply, so its extensions must not replace the renewal. Both stay `None` for a lock that
+    /// neither makes repairs nor was adopted during a probation.
+    renewal: Option<Extension>,
+    /// It began after `renewal`.
+    other: Option<Extension>,
 }
 
-/// The replies to the latest extension. They are still collected after its round is decided,
+/// The replies to an extension. They are still collected after its round is decided,
 /// because some nodes often reply after the majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Extension {
     round: u32,
     sent: Instant,
-    is_renewal: bool,
     is_won: bool,
     /// The nodes that were `restored` before this extension began. Only they can end their
     /// probation by accepting it.
@@ -124,62 +125,60 @@ impl Repairs {
 
     /// Records the start of an extension. Only a renewal leads to repairs.
     pub(super) const fn on_extension(&mut self, now: Instant, round: u32, is_renewal: bool) {
-        // Keep listening to the renewal. Work may extend its lock more often than a distant node
-        // can reply, and that node's replies would then never belong to the latest round.
-        if !is_renewal && matches!(self.latest, Some(it) if it.is_renewal && it.is_won) {
-            return;
-        }
-
-        self.latest = Some(Extension {
+        let extension = Some(Extension {
             round,
             sent: now,
-            is_renewal,
             is_won: false,
             candidates: self.restored,
             accepted: NodeSet::EMPTY,
             rejected: NodeSet::EMPTY,
             repaired: NodeSet::EMPTY,
         });
+        (self.renewal, self.other) =
+            if is_renewal { (extension, None) } else { (self.renewal, extension) };
     }
 
     /// Records that a majority without the nodes on probation has accepted the latest extension.
-    pub(super) const fn on_won(&mut self) {
+    pub(super) fn on_won(&mut self) {
         self.unanimous_left = self.unanimous_left.saturating_sub(1);
-        if let Some(latest) = &mut self.latest {
+        if let Some(latest) = self.extensions().last() {
             latest.is_won = true;
         }
     }
 
-    /// Prevents the latest extension from causing further repairs.
+    /// Prevents further repairs.
     pub(super) const fn stop(&mut self) {
-        if let Some(latest) = &mut self.latest {
-            latest.is_renewal = false;
+        if let Some(renewal) = &mut self.renewal {
+            renewal.repaired = NodeSet::first(MAX_NODES);
         }
     }
 
+    fn extensions(&mut self) -> impl Iterator<Item = &mut Extension> {
+        self.renewal.iter_mut().chain(&mut self.other)
+    }
+
     pub(super) fn on_reply(&mut self, id: &CommandId, reply: &Reply) {
-        let Some(latest) = &mut self.latest else { return };
-        let node = id.node;
+        let (node, is_on_probation) = (id.node, self.on_probation.contains(id.node));
+
+        // R7: ignore earlier rounds. Their acceptances may date from before the node lost the key.
+        if self.extensions().all(|it| id.round != it.round && id.sent <= it.sent) {
+            return;
+        }
+        let extension = self.extensions().find(|it| it.round == id.round);
 
         match (id.kind, reply) {
-            // The node has lost the key since the renewal. The next renewal will repair it.
-            (Kind::Extend, Reply::Rejected { .. }) if id.sent > latest.sent => {
-                latest.candidates.remove(node);
-                self.restored.remove(node);
-            }
-            // R7: ignore other rounds. An acceptance in an earlier round may date from before the
-            // node lost the key.
-            _ if id.round != latest.round => {}
             (Kind::Extend, Reply::Rejected { .. }) => {
-                latest.rejected.insert(node);
-                latest.candidates.remove(node);
+                if let Some(extension) = extension {
+                    extension.rejected.insert(node);
+                }
+                self.extensions().for_each(|it| it.candidates.remove(node));
                 self.restored.remove(node);
             }
             // Mark the node as restored if it accepts an extension, which also shows that it has
             // the token. This covers a node whose reply to the repair was lost.
-            (Kind::Extend, Reply::Accepted { .. }) if !latest.rejected.contains(node) => {
-                if self.on_probation.contains(node) {
-                    latest.accepted.insert(node);
+            (Kind::Extend, Reply::Accepted { .. }) if is_on_probation => {
+                if let Some(extension) = extension.filter(|it| !it.rejected.contains(node)) {
+                    extension.accepted.insert(node);
                     self.in_flight.remove(node);
                     self.restored.insert(node);
                 }
@@ -203,23 +202,24 @@ impl Repairs {
         }
     }
 
-    /// Ends the probation of the `candidates` that have accepted the latest extension. Returns
-    /// these nodes, and the extension's send time, from which their promises count. Returns `None`
-    /// unless a majority has accepted that extension.
+    /// Ends the probation of the `candidates` that have accepted an extension that was won. Returns
+    /// these nodes, and the extension's send time, from which their promises count.
     pub(super) fn take_passed(&mut self) -> Option<(NodeSet, Instant)> {
-        let latest = self.latest.as_mut().filter(|latest| latest.is_won)?;
-        let passed = latest.candidates.intersection(latest.accepted);
+        let (passed, sent) = self.extensions().filter(|it| it.is_won).find_map(|it| {
+            let passed = it.candidates.intersection(it.accepted);
+            (!passed.is_empty()).then_some((passed, it.sent))
+        })?;
 
-        latest.candidates = latest.candidates.minus(passed);
+        self.extensions().for_each(|it| it.candidates = it.candidates.minus(passed));
         self.on_probation = self.on_probation.minus(passed);
         self.restored = self.restored.minus(passed);
-        Some((passed, latest.sent))
+        Some((passed, sent))
     }
 
     /// Returns the nodes whose repair has yet to be sent.
     pub(super) const fn due(&self) -> NodeSet {
-        match self.latest {
-            Some(it) if it.is_renewal && it.is_won => it.rejected.minus(it.repaired),
+        match self.renewal {
+            Some(it) if it.is_won => it.rejected.minus(it.repaired),
             Some(_) | None => NodeSet::EMPTY,
         }
     }
@@ -227,12 +227,12 @@ impl Repairs {
     /// Puts a node whose repair is due on probation. Returns it, and the round of its repair.
     pub(super) fn pop_due(&mut self, among: NodeSet) -> Option<(NodeId, u32)> {
         let node = self.due().intersection(among).pop()?;
-        let latest = self.latest.as_mut()?;
+        let renewal = self.renewal.as_mut()?;
 
-        latest.repaired.insert(node);
+        renewal.repaired.insert(node);
         self.in_flight.insert(node);
         self.on_probation.insert(node);
         self.has_repaired = true;
-        Some((node, latest.round))
+        Some((node, renewal.round))
     }
 }

@@ -120,6 +120,15 @@ fn a_distant_node_is_repaired_although_the_work_extends_before_each_of_its_repli
 }
 
 #[test]
+fn an_extension_of_the_work_ends_a_probation_between_two_renewals() {
+    let mut rig = repairing();
+    rig.answer(2, YES);
+
+    assert!(extend(&mut rig, [YES; 3]));
+    assert!(extend(&mut rig, [NO, YES, YES]), "it has passed its probation");
+}
+
+#[test]
 fn a_repaired_node_does_not_count_before_it_has_passed_its_probation() {
     for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0]] {
         let mut rig = repairing();
