@@ -103,8 +103,8 @@ export class Acquisition implements Waiter {
     }
 
     /**
-     * Cancels the call instead of repeating a postponed attempt after its `beginBy`. The nodes may
-     * have forgotten a job's run by then, and the job would run twice.
+     * Cancels the call instead of repeating a postponed attempt too late. The nodes may have
+     * forgotten a job's run by then, and the job would run twice.
      */
     cancelIfTooLate(): void {
         if (!this.attempts.isTooLate) return;

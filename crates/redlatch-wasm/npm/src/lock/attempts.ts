@@ -24,7 +24,8 @@ export class Attempts {
     /** The callback of a timer that has fired, but is held back until a slot is free. */
     #delayedWake: (() => void) | undefined;
     #isOver = false;
-    #wasPostponed = false;
+    /** Until when a postponed attempt may be repeated. */
+    #repeatBy = Infinity;
 
     /** Takes over the slot for the first attempt. */
     constructor(call: Call, slot: Slot, wait: number) {
@@ -65,17 +66,17 @@ export class Attempts {
 
         // The repetition may overrun the wait, and must not skip the queue for that reason: all
         // postponed attempts are due together.
-        const queuedUntil = this.#call.context.clock.performance() + WAIT;
-        this.#deadline = Math.max(this.#deadline, queuedUntil);
-        this.#wasPostponed = true;
+        const { context, extras } = this.#call;
+        const now = context.clock.performance();
+        this.#deadline = Math.max(this.#deadline, now + WAIT);
+        this.#repeatBy = Math.max(extras.beginBy ?? 0, now + (extras.maxPostponement ?? Infinity));
     }
 
-    /** Whether a postponed attempt is yet to be repeated, although `beginBy` has passed. */
+    /** Whether a postponed attempt is yet to be repeated, although its time has passed. */
     get isTooLate(): boolean {
-        const { context, extras } = this.#call;
-        if (!this.#wasPostponed || this.#isOver || this.#begunAt !== undefined) return false;
+        if (this.#isOver || this.#begunAt !== undefined) return false;
 
-        return context.clock.performance() > (extras.beginBy ?? Infinity);
+        return this.#call.context.clock.performance() > this.#repeatBy;
     }
 
     /**

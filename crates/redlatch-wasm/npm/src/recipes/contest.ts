@@ -120,11 +120,13 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
             // `keep`. The time that remains until `keep` is a margin, because this replica may
             // itself have started late.
             beginBy: since + (keep + options.wait) / 2,
+            // A majority has accepted a postponed attempt, so any other run begins after it.
+            maxPostponement: keep / 2,
             maxOutage: since + maxWait - context.clock.performance(),
         });
     } catch (error) {
         if (!(error instanceof AcquireError) || error instanceof OverloadedError) throw error;
-        // Only a postponed attempt that has missed `beginBy` fails before any vote is reported.
+        // Only a postponed attempt that is too late fails before any vote is reported.
         if (error instanceof DeadlineExceededError && error.votes.length === 0) throw error;
 
         // Let the failed attempt's releases go out before the next command, which reads the lock.
