@@ -285,6 +285,20 @@ test("a job whose `keep` ends within the grace does not run twice", async (t) =>
     assert.equal(runs, 1);
 });
 
+test("a job runs if its server returns at the end of the outage that the job waits out", async (t) => {
+    const node = await startNode(t);
+    const { redlatch, lock } = await clients.connect(t, [node]);
+    await lock("first");
+    let isDown = true;
+    node.relay.onRequest = (bytes, route) => (isDown ? void route.client.destroy() : bytes);
+    await node.restart();
+
+    const job = once(redlatch, "job", 1, 4000, () => "written");
+    await sleep(1300);
+    isDown = false;
+    assert.equal(await job, "written");
+});
+
 test("a client that has seen the server load its data waits for the grace, and later ones do not", async (t) => {
     const node = await startNode(t);
     let isLoading = true;
