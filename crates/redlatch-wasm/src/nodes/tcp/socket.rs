@@ -74,6 +74,10 @@ impl Socket {
         } else {
             let options = Object::new();
             set(&options, "secureTransport", &if needs_tls { "on" } else { "off" }.into());
+            // Without `allowHalfOpen`, workerd 1.20260426 leaks each socket, even a closed one. The
+            // workerd release of 2026-12-29 has no such leak. With the option, EOF does not close
+            // the socket, but the timer of `close_after` does.
+            set(&options, "allowHalfOpen", &true.into());
             connect(address, &options)
         };
 
