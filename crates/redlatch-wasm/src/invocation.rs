@@ -148,12 +148,18 @@ impl Hint {
 
 /// Returns `true` if the runtime isolates requests, as Cloudflare Workers do.
 pub(crate) fn has_isolated_requests() -> bool {
-    let has = |name: &str| Reflect::has(&js_sys::global(), &name.into()).unwrap_or_default();
-
     // `WebSocketPair` identifies Cloudflare Workers, and `EdgeRuntime` identifies Vercel. Exclude
     // Supabase, which defines `EdgeRuntime` too, but has the clock and timers of Deno. See
     // `bootstrap.js` and `namespaces.js` in `ext/runtime/js` of supabase/edge-runtime.
-    has("WebSocketPair") || (has("EdgeRuntime") && !has("Deno"))
+    has_global("WebSocketPair") || (has_global("EdgeRuntime") && !has_global("Deno"))
+}
+
+pub(crate) fn is_on_cloudflare() -> bool {
+    has_global("WebSocketPair") && !has_global("EdgeRuntime")
+}
+
+fn has_global(name: &str) -> bool {
+    Reflect::has(&js_sys::global(), &name.into()).unwrap_or_default()
 }
 
 /// Returns a [`Mark`] for the current invocation. If the runtime does not isolate requests, all

@@ -23,8 +23,6 @@ async fn fetch(request: Request, env: Env, _: Context) -> Result<Response> {
         .into_iter()
         .fold(Redlatch::builder(), Builder::node)
         .key_prefix("lock:")
-        // The client may still have to release the lock on a slow node.
-        .cloudflare_wait_until()
         .build()
         .map_err(|error| error.to_string())?;
 
