@@ -233,7 +233,8 @@ async fn the_recipes_run() {
 #[test]
 fn the_page_on_edge_rust_shows_its_example() {
     let quick_start = include_str!("../../examples/worker-rs/examples/quick_start.rs");
-    assert_blocks(include_str!("../../docs/edge-rust.md"), 1, quick_start);
+    let guide = include_str!("../../examples/worker-rs/examples/guide.rs");
+    assert_blocks(include_str!("../../docs/edge-rust.md"), 2, &[quick_start, guide].concat());
 }
 
 /// Clippy builds the example.

@@ -99,8 +99,8 @@ export async function startMiniflare(program, options = {}) {
     return { url, log: () => "", close: () => miniflare.dispose() };
 }
 
-/** The modules of a Worker in Rust. The first is its entry point. */
-function modulesIn(root) {
+/** The modules of a Worker in Rust. The first is its entry point, which exports the `classes`. */
+function modulesIn(root, classes) {
     const moduleOf = (file) => ({ type: file.endsWith(".wasm") ? "CompiledWasm" : "ESModule", path: join(root, file) });
     if (!existsSync(root)) throw new Error(`${root} is not there; run just test-worker-rs`);
     const files = readdirSync(root, { recursive: true }).filter((file) => /\.(js|wasm)$/.test(file));
@@ -109,6 +109,7 @@ function modulesIn(root) {
 
     const entry = `import module from "./core_bg.wasm";
         import { fetch, initSync } from "./core.js";
+        export { ${classes} } from "./core.js";
         initSync({ module });
         export default { fetch };`;
     return [{ ...moduleOf("worker.js"), contents: entry }, ...files.map(moduleOf)];
@@ -121,7 +122,7 @@ function modulesIn(root) {
 export async function startRustWorker(folder, nodes, { port = 0, tokenUrl = "", ...options } = {}) {
     const root = resolve(folder);
     const miniflare = newMiniflare({
-        modules: modulesIn(root),
+        modules: modulesIn(root, Object.values(options.durableObjects ?? {})),
         modulesRoot: root,
         compatibilityDate,
         bindings: Object.fromEntries(nodes.flatMap(({ url, token }, index) => [
@@ -135,7 +136,7 @@ export async function startRustWorker(folder, nodes, { port = 0, tokenUrl = "", 
         ...options,
     });
     const url = (await miniflare.ready).href.replace(/\/$/, "");
-    return { url, close: () => miniflare.dispose() };
+    return { url, miniflare, close: () => miniflare.dispose() };
 }
 
 /** Asks a worker on a new connection: workerd closes idle ones, and may meet a request then. */

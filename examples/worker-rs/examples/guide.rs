@@ -1,20 +1,21 @@
-//! One Worker with several recipes. It needs the features `axum`, `http` and `queue` of `worker`.
+//! One Worker with several recipes. It needs the features `axum`, `d1`, `http` and `queue` of
+//! `worker`.
 
 use std::cell::RefCell;
 use std::error::Error;
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, StatusCode};
 use axum::{Router, routing};
-use redlatch_wasm::{Guard, Options, Outcome, Redlatch, Tcp, Webdis};
+use redlatch_wasm::{LeaseView, Options, Outcome, Redlatch, Tcp, Webdis};
 use tower_service::Service as _;
 use worker::send::SendWrapper;
 use worker::{
-    Context, DurableObject, Env, HttpRequest, MessageBatch, MessageExt as _, ScheduleContext,
-    ScheduledEvent, console_error, console_log, durable_object, event, wasm_bindgen,
+    Context, D1Database, DurableObject, Env, HttpRequest, MessageBatch, MessageExt as _,
+    ScheduleContext, ScheduledEvent, console_error, console_log, durable_object, event,
+    wasm_bindgen,
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -26,7 +27,7 @@ fn to_worker_error(error: impl Error) -> worker::Error {
     worker::Error::RustError(error.to_string())
 }
 
-/// Returns a global client. `cloudflare_wait_until` serves whichever request is running.
+/// Returns a global client.
 fn client(env: &Env) -> worker::Result<Redlatch> {
     if let Some(redlatch) = CLIENT.with_borrow(Option::clone) {
         return Ok(redlatch);
@@ -34,7 +35,7 @@ fn client(env: &Env) -> worker::Result<Redlatch> {
 
     let node = Tcp::new(env.var("REDIS_URL")?.to_string()).map_err(to_worker_error)?;
     let builder = Redlatch::builder().node(node).key_prefix("lock:");
-    let redlatch = builder.cloudflare_wait_until().build().map_err(to_worker_error)?;
+    let redlatch = builder.build().map_err(to_worker_error)?;
     CLIENT.set(Some(redlatch.clone()));
     Ok(redlatch)
 }
@@ -52,10 +53,7 @@ fn private_node(env: &Env) -> worker::Result<Webdis> {
 #[event(fetch)]
 async fn fetch(request: HttpRequest, env: Env, _: Context) -> worker::Result<Response<Body>> {
     let redlatch = match request.uri().query() {
-        Some("private") => {
-            let builder = Redlatch::builder().node(private_node(&env)?);
-            builder.cloudflare_wait_until().build().map_err(to_worker_error)?
-        }
+        Some("private") => Redlatch::new([private_node(&env)?]).map_err(to_worker_error)?,
         _ => client(&env)?,
     };
 
@@ -103,36 +101,46 @@ async fn queue(batch: MessageBatch<String>, env: Env, _: Context) -> worker::Res
     Ok(())
 }
 
-/// A Durable Object that keeps a lock between requests.
+/// A Durable Object that takes the lock for each request.
 ///
-/// Cloudflare can evict the object at any time. That ends the renewals, and the lock expires after
-/// its ttl. The next request creates a new object, which has to acquire the lock again.
+/// Other requests enter the object while one awaits Redis, and wait for the lock like any client.
+/// Keep no guard in a field: its renewals would keep the object in memory, and billed.
 #[durable_object]
-pub struct Leader {
+pub struct Reporter {
     env: Env,
-    /// `worker-build --panic-unwind` demands an object that is unwind safe.
-    guard: AssertUnwindSafe<RefCell<Option<Guard>>>,
 }
 
-impl DurableObject for Leader {
+impl DurableObject for Reporter {
     fn new(_: worker::State, env: Env) -> Self {
-        Self { env, guard: AssertUnwindSafe(RefCell::default()) }
+        Self { env }
     }
 
-    async fn fetch(&self, _: worker::Request) -> worker::Result<worker::Response> {
-        if !self.guard.borrow().as_ref().is_some_and(Guard::is_valid) {
-            let options = Options::new(Duration::from_secs(30)).renew_up_to(DAY);
-            match client(&self.env)?.try_acquire("leader", options).await {
-                Ok(guard) => drop(self.guard.replace(Some(guard))),
-                Err(error) if error.is_contended() => return worker::Response::error("busy", 409),
-                Err(error) => return Err(to_worker_error(error)),
-            }
+    async fn fetch(&self, mut request: worker::Request) -> worker::Result<worker::Response> {
+        let database = self.env.d1("DB")?;
+        let body = request.text().await?;
+
+        let save = async |lock: LeaseView| {
+            let fence = lock.fence().ok_or("fences are off")?;
+            save_report(&database, &body, fence).await
+        };
+        match client(&self.env)?.using("report", Duration::from_secs(30), save).await {
+            Ok(Ok(true)) => worker::Response::ok("saved"),
+            Ok(Ok(false)) => worker::Response::error("a later holder has written", 409),
+            Ok(Err(error)) => Err(error),
+            Err(error) if error.is_contended() => worker::Response::error("busy", 409),
+            Err(error) => worker::Response::error(error.to_string(), 503),
         }
-
-        let fence = self.guard.borrow().as_ref().and_then(Guard::fence);
-        write(fence).await?;
-        worker::Response::ok(format!("leading with fence {fence:?}"))
     }
+}
+
+/// A fenced write to D1. The column is `fence INTEGER NOT NULL DEFAULT 0`.
+async fn save_report(database: &D1Database, body: &str, fence: u64) -> worker::Result<bool> {
+    // An `f64` holds every fence exactly. A `u64` becomes a `BigInt`, which D1 rejects, and
+    // `D1Type::Integer` has only 32 bits.
+    let sql = "UPDATE report SET body = ?1, fence = ?2 WHERE id = 7 AND fence <= ?2";
+    let update = database.prepare(sql).bind(&[body.into(), (fence as f64).into()])?;
+    let is_saved = update.run().await?.meta()?.and_then(|meta| meta.changes) == Some(1);
+    Ok(is_saved)
 }
 
 async fn write(fence: Option<u64>) -> worker::Result<()> {

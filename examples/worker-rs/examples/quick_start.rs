@@ -8,8 +8,7 @@ use worker::{Context, Env, Request, Response, event};
 #[event(fetch)]
 async fn fetch(_: Request, env: Env, _: Context) -> Result<Response, Box<dyn Error>> {
     let node = Tcp::new(env.var("REDIS_URL")?.to_string())?;
-    let builder = Redlatch::builder().node(node).key_prefix("lock:");
-    let redlatch = builder.cloudflare_wait_until().build()?;
+    let redlatch = Redlatch::builder().node(node).key_prefix("lock:").build()?;
 
     let ttl = Duration::from_secs(30);
     match redlatch.using("nightly-report", ttl, async |lock| lock.fence()).await {

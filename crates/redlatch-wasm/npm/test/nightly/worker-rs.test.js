@@ -156,6 +156,23 @@ test("neither it nor a client that has one of its nodes for other locks is refus
     }
 });
 
+test("with default settings, even the first request retries a release after its response", async (t) => {
+    const { link } = fleet.nodes[2].stub;
+    let commands = 0;
+    link.before = (body) => {
+        if (!body.includes("lock:late")) return;
+        commands += 1;
+        return [502, "bad gateway"];
+    };
+    t.after(() => delete link.before);
+    const { url, close } = await startRustWorker(fromRoot("target/worker-rs/module"), fleet.config.nodes);
+    t.after(close);
+
+    await until("it has counted", async () => (await ask(`${url}/count/late`, { method: "POST" })).ok);
+    // The response waits for neither the acquire nor the release on that node.
+    await until("a retry follows these two commands", () => commands > 2);
+});
+
 /** Returns a Worker's answer. Its timeouts are in real time, so a slow machine can cause a 503. */
 async function answerOf(url) {
     let answer;
@@ -198,4 +215,51 @@ test("the guide locks with a global client over TCP, and through a service bindi
 
     for (const path of ["/", "/", "/?private"]) assert.match(await answerOf(url + path), /^fence Some/);
     assert.deepEqual([...logins], ["id:secret"]);
+});
+
+/** Starts the guide with D1. `save` sends a report to the Durable Object of this name. */
+async function startReporter(t) {
+    const { miniflare, close } = await startRustWorker(fromRoot("target/worker-rs/guide"), [], {
+        bindings: { REDIS_URL: `redis://127.0.0.1:${fleet.config.redis[0]}` },
+        durableObjects: { REPORTER: "Reporter" },
+        d1Databases: ["DB"],
+    });
+    t.after(close);
+
+    const database = await miniflare.getD1Database("DB");
+    await database.exec("CREATE TABLE report (id INTEGER PRIMARY KEY, body TEXT, fence INTEGER NOT NULL DEFAULT 0)");
+    await database.exec("INSERT INTO report (id) VALUES (7)");
+
+    const objects = await miniflare.getDurableObjectNamespace("REPORTER");
+    async function save(name, body) {
+        const response = await objects.get(objects.idFromName(name)).fetch("http://object/", { method: "POST", body });
+        return response.text();
+    }
+    return { database, save };
+}
+
+test("a new Durable Object of the guide serves concurrent requests, and keeps no lock", async (t) => {
+    const { save } = await startReporter(t);
+
+    // On a slow machine, a request can time out. Each try has a new object.
+    await until("five requests are served", async () => {
+        const name = crypto.randomUUID();
+        const answers = await Promise.all(Array.from({ length: 5 }, () => save(name, "report")));
+        return answers.every((answer) => answer === "saved");
+    });
+    await freed([fleet.servers[0]], "lock:report");
+});
+
+test("the guide stores all bits of a fence in D1, which then rejects a lower one", async (t) => {
+    const { database, save } = await startReporter(t);
+    const row = () => database.prepare("SELECT body, fence, typeof(fence) AS type FROM report").first();
+
+    await until("it is saved", async () => (await save("only", "first")) === "saved");
+    const { fence, type } = await row();
+    assert.ok(fence > 2 ** 32, `${fence}`);
+    assert.equal(type, "integer");
+
+    await database.prepare("UPDATE report SET fence = ?").bind(Number.MAX_SAFE_INTEGER).run();
+    await until("it is rejected", async () => (await save("only", "late")) === "a later holder has written");
+    assert.deepEqual(await row(), { body: "first", fence: Number.MAX_SAFE_INTEGER, type });
 });
