@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { suite, test } from "node:test";
-import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, upstash, upstashFromEnv, webdis } from "redlatch";
+import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, runOnce, upstash, upstashFromEnv, webdis } from "redlatch";
 import { rejection } from "../../../../tests/kit/processes.js";
 import { useVirtualTime } from "../../../../tests/kit/time.js";
 import "./installed.js";
@@ -110,6 +110,19 @@ suite("errors", () => {
         const slow = { send: async ([command]) => (command === "SET" ? ((now += 60_000), "OK") : [1]) };
         const error = await rejection(new Redlatch([slow], { plain: true, clock }).tryAcquire("report", 1000));
         assert.deepEqual([error.message, error.votes[0].vote], ["`report` was not locked in time; ask for a longer ttl", "accepted"]);
+    });
+
+    test("advise no longer ttl for a job, which has none", async () => {
+        let now = Date.now();
+        const clock = { date: () => now, performance: () => now };
+        const send = async ([command]) => {
+            if (command !== "SET") return [1];
+            now += 60_000;
+            return "OK";
+        };
+        const redlatch = new Redlatch([{ send }], { plain: true, clock });
+        const error = await rejection(runOnce(redlatch, "report", 1, 600_000, { wait: 0 }, () => {}));
+        assert.equal(String(error), "TooLateError: job `report@1` was not locked in time; check the slow nodes");
     });
 
     test("say what to write instead", async () => {

@@ -25,6 +25,7 @@ import {
     DeadlineExceededError,
     LostError,
     OverloadedError,
+    TooLateError,
     duration,
     quoted,
 } from "../base/error.js";
@@ -132,7 +133,11 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
         // Let the failed attempt's releases go out before the next command, which reads the lock.
         // If they shared a request, even a single job would need the proxy's `/pipeline` path.
         if (context.isHttp) await endOfTick();
-        return { error, failedExtensions: [] };
+        if (!(error instanceof TooLateError)) return { error, failedExtensions: [] };
+
+        // The error of a lock advises a longer ttl, but the caller of a job passes none.
+        const message = `job ${quoted([name])} was not locked in time; check the slow nodes`;
+        return { error: new TooLateError(message, error.votes), failedExtensions: [] };
     }
 
     return isClaim ? extendClaim(entry, lock) : lock;
