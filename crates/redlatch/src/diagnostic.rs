@@ -346,7 +346,8 @@ impl Problem {
                     "has_replicas",
                     format!("has {count} {replicas}; one that takes over may have forgotten locks"),
                     "remove the replicas and automatic failover; with Sentinel you can keep them, if you \
-                     have both the restart guard and `min-replicas-to-write`, which locks obey from Redis 6.2.7 on",
+                     have both the restart guard and `min-replicas-to-write`, which locks obey from Redis 6.2.7 on; \
+                     on ElastiCache, keep them if its durability is `sync`",
                 )
             }
             Self::IsReplica => warning(
