@@ -82,6 +82,15 @@ const program = `
             ${codeAfter("## After a long computation")}
             return new Response("written");
         },
+        async d1({ request, env, redlatch }) {
+            const { body, stored } = await request.json();
+            await env.DB.exec(
+                "CREATE TABLE IF NOT EXISTS report (id INTEGER PRIMARY KEY, body TEXT, fence INTEGER NOT NULL DEFAULT 0)",
+            );
+            await env.DB.exec("REPLACE INTO report VALUES (7, 'old', " + stored + ")");
+            ${codeAfter("## Write to D1")}
+            return Response.json(await env.DB.prepare("SELECT body, CAST(fence AS TEXT) AS fence FROM report").first());
+        },
         inlined: async ({ env }) => new InlinedRedlatch([upstashFromEnv(env)]).acquire("a", 30_000),
         argument: async (given) => upstashFromEnv(given[await given.request.json()]),
     };
@@ -107,6 +116,7 @@ writeFileSync("edge-recipes-worker.js", program);
 const worker = await startMiniflare("edge-recipes-worker.js", {
     name: "recipes",
     compatibilityFlags: ["enable_request_signal"],
+    d1Databases: ["DB"],
     workflows: { ORDER: { name: "order", className: "Order" } },
     bindings: {
         UPSTASH_REDIS_REST_URL: database.url,
@@ -195,6 +205,14 @@ test("work runs once, and without the lock only in an outage", async () => {
 test("a Worker that tests the result of `check` does not write without its lock", async () => {
     assert.equal(await call("check"), "written");
     assert.match(await call("check", { isLost: true }), /^LostError/);
+});
+
+test("D1 stores the whole fence, and rejects a write with a lower one", async () => {
+    const row = JSON.parse(await call("d1", { body: "new", stored: 0 }));
+    assert.deepEqual(row, { body: "new", fence: await redis.get("redlatch:fence:{report}") });
+
+    const stored = Number.MAX_SAFE_INTEGER;
+    assert.match(await call("d1", { body: "late", stored }), /another client has held the lock/);
 });
 
 test("a bundle with the module inlined names the settings of the page", async () => {

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, before, test } from "node:test";
-import { Redlatch, once, runOnce, upstash } from "redlatch";
+import { ContendedError, Redlatch, once, runOnce, upstash } from "redlatch";
 import { startProvider } from "example-worker/provider.js";
 import { storeOf } from "example-worker/store.js";
 import { validAccount } from "example-worker/token.js";
@@ -107,6 +107,19 @@ test("a later trigger of a Worker makes up for a crash, and skips a job that is 
     });
     await trigger(3 * HOUR + DAY);
     assert.equal(runs, 2);
+});
+
+test("an inner lock with a fixed name skips a run while the one before is running", async () => {
+    await redis.flushall();
+    function trigger(run, work) {
+        const { redlatch } = spawn();
+        return once(redlatch, "sync", run, HOUR, () => redlatch.using("sync", HOUR, { wait: 0 }, work).catch((error) => {
+            if (!(error instanceof ContendedError)) throw error;
+            return "skipped";
+        }));
+    }
+    assert.equal(await trigger(1, () => trigger(2, () => "overlapped")), "skipped");
+    assert.equal(await trigger(3, () => "ran"), "ran");
 });
 
 /** Fires the scheduler of a replica whose clock shows `now`. */
