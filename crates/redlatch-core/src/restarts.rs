@@ -1,7 +1,7 @@
 //! Which nodes have restarted lately, and may have forgotten a lock that is still held (R23).
 //!
-//! A driver reads `INFO` on each new connection, and [`Restarts`] keeps what it has shown. An attempt
-//! then weighs its [`Doubt`] before it is granted, and a holder renews.
+//! A driver reads `INFO` on each new connection, and [`Restarts`] keeps what it has shown. An
+//! attempt then weighs its [`Doubt`] before it is granted, and a holder renews.
 
 use core::time::Duration;
 

@@ -395,8 +395,8 @@ impl fmt::Display for Error {
             }
             Self::TooLate { resources, .. } => write!(
                 f,
-                "cannot lock {resources}: its ttl was used up before enough nodes agreed; use a longer ttl, or \
-                 check the slow nodes{reasons}"
+                "cannot lock {resources}: its ttl was used up before enough nodes agreed; check the \
+                 slow nodes or, except for a job, use a longer ttl{reasons}"
             ),
             Self::Quarantined { resources, remaining, .. } => {
                 let remaining = Human(*remaining);

@@ -8,8 +8,8 @@ use crate::resp::{self, Frame, Item};
 use crate::restarts::{Reconnects, ServerStart};
 use crate::{Instant, wire};
 
-/// How long a node is not sent `INFO` after it has refused that. The refusal is not final, because a
-/// server that was down closes a connection just as a proxy does.
+/// How long a node is not sent `INFO` after it has refused that. The refusal is not final, because
+/// a server that was down closes a connection just as a proxy does.
 const REFUSAL_PAUSE: Duration = Duration::from_mins(1);
 
 /// The state of one node.

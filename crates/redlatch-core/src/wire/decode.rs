@@ -234,8 +234,8 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
 /// Returns the node's wall-clock time from its reply to an acquire, in milliseconds since 1970.
 ///
 /// A node reports its time when another client has the lock, or when the proposed fence is far from
-/// that time. See [`NodeClock`](crate::internal::NodeClock). Pass only the reply to an acquire: the reply to
-/// a poller has another number at that index.
+/// that time. See [`NodeClock`](crate::internal::NodeClock). Pass only the reply to an acquire: the
+/// reply to a poller has another number at that index.
 #[must_use]
 pub fn node_time(reply: &Value<'_>) -> Option<u64> {
     match *reply {

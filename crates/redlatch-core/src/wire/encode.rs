@@ -60,7 +60,8 @@ impl<'a> Wire<'a> {
     }
 
     /// Returns `true` if waiters for this lock can queue on the nodes (R18). Otherwise a
-    /// [position](crate::Session::set_queue_position) is useless, and a release is encoded without it.
+    /// [position](crate::Session::set_queue_position) is useless, and a release is encoded without
+    /// it.
     ///
     /// Three kinds of lock cannot queue:
     ///

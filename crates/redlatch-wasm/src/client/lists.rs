@@ -1,5 +1,5 @@
-//! Registers the client's node list, as described in [`redlatch_core::internal::lists`]. Detects a server
-//! that is listed twice.
+//! Registers the client's node list, as described in [`redlatch_core::internal::lists`]. Detects a
+//! server that is listed twice.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -145,8 +145,8 @@ pub enum EventKind {
     Unconfirmed,
 }
 
-/// The next step of `once` (see [`Step`](redlatch_core::internal::recipes::once::Step)), or of a search for a
-/// permit. For a search, `Blocked` means that all permits are taken.
+/// The next step of `once` (see [`Step`](redlatch_core::internal::recipes::once::Step)), or of a
+/// search for a permit. For a search, `Blocked` means that all permits are taken.
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepKind {

@@ -41,8 +41,8 @@ impl Core {
         inspection::is_held(self.0.quorum, with, without, on_probation).map_or(-1, i32::from)
     }
 
-    /// Starts a [`Revocation`](redlatch_core::internal::recipes::revoke::Revocation), replacing any earlier
-    /// one of this `Core`. Returns the `Content` that may not be revoked, or -1.
+    /// Starts a [`Revocation`](redlatch_core::internal::recipes::revoke::Revocation), replacing any
+    /// earlier one of this `Core`. Returns the `Content` that may not be revoked, or -1.
     ///
     /// `values` and `left` have each key on all nodes, one key after the other. `left` is `NaN` if
     /// the node has failed.

@@ -1,4 +1,5 @@
-//! The calls that are queued in the client for backpressure. [`redlatch_core::internal::load`] has the rules.
+//! The calls that are queued in the client for backpressure. [`redlatch_core::internal::load`] has
+//! the rules.
 //!
 //! The queues need no size limit: each entry belongs to a future or a guard that the application
 //! holds.

@@ -1,4 +1,5 @@
-//! Combines the commands that are queued for one write into [batches](redlatch_core::internal::wire::batch).
+//! Combines the commands that are queued for one write into
+//! [batches](redlatch_core::internal::wire::batch).
 //!
 //! Batching adds no delay. Commands are queued one by one, and right before a write, the batchable
 //! commands at the end of the queue are rewritten as one script call for each [`route`]. That keeps

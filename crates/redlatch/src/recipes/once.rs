@@ -28,9 +28,9 @@ impl Redlatch {
     /// has no wait and meets an outage, it retries for 10 s or half of `keep`, whichever is less.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
-    /// the nodes remember the run. Make it longer than any replica can be late, including clock
-    /// skew and [`Options::wait`]. Without [`Options::recover_after`], `keep` is at most the
-    /// [restart guard](crate::Builder::restart_guard).
+    /// the nodes remember the run. Make it at least 4 s, and longer than any replica can be late,
+    /// including clock skew and [`Options::wait`]. Without [`Options::recover_after`], `keep` is at
+    /// most the [restart guard](crate::Builder::restart_guard).
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));

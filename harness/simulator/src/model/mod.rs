@@ -1,11 +1,11 @@
 //! The exhaustive model: every interleaving of clients and nodes, within bounds.
 //!
-//! Each client runs the shipped [`Lock`](redlatch_core::internal::Lock) (or a lock with a planted bug), and
-//! each node is a [`Cell`](redlatch_node::internal::Cell). A step is one of these: an application acquires,
-//! extends, releases or cancels; a node runs a request; a client receives replies; a timer fires; a
-//! key expires; a node crashes; a millisecond passes. Every [`Invariant`](crate::check::Invariant)
-//! that the [`Bounds`] list is checked after each step. The search is breadth first, so the trace
-//! of a violation (its *story*) is as short as possible.
+//! Each client runs the shipped [`Lock`](redlatch_core::internal::Lock) (or a lock with a planted
+//! bug), and each node is a [`Cell`](redlatch_node::internal::Cell). A step is one of these: an
+//! application acquires, extends, releases or cancels; a node runs a request; a client receives
+//! replies; a timer fires; a key expires; a node crashes; a millisecond passes. Every
+//! [`Invariant`](crate::check::Invariant) that the [`Bounds`] list is checked after each step. The
+//! search is breadth first, so the trace of a violation (its *story*) is as short as possible.
 //!
 //! The modules build on each other: `client` and `node` define what one process does, `space`
 //! combines the processes into states and steps, `explore` searches the state space, and `story`

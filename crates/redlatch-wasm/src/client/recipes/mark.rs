@@ -121,8 +121,8 @@ impl Mark {
         }
     }
 
-    /// Collects replies until no command is in flight. Meanwhile, fills the nodes that lack the key.
-    /// Unless `wants_all` is set, returns as soon as the outcome is decided.
+    /// Collects replies until no command is in flight. Meanwhile, fills the nodes that lack the
+    /// key. Unless `wants_all` is set, returns as soon as the outcome is decided.
     async fn collect(
         self: &Rc<Self>,
         marking: &mut Marking,
