@@ -489,3 +489,28 @@ for (const [kind, call] of Object.entries(waits)) {
         assert.doesNotMatch(await failure({ wait: 0 }), /budget/);
     });
 }
+
+for (const kind of ["lock", "permit"]) {
+    simulated(`without a meter, a wait for a ${kind} is prompt for two minutes, and cheap afterwards`, async () => {
+        const nodes = nodesOf();
+        const holder = worker(nodes);
+        imitate("node");
+        const hold = () => Promise.all(["report", "exports#1", "exports#2"].map((name) => holder.acquire(name, 2 * HOUR)));
+        const wait = () => waits[kind](holder, { wait: HOUR }, () => world.now);
+
+        const locks = await hold();
+        const granted = wait();
+        await sleep(110_000);
+        const releasedAt = world.now;
+        await Promise.all(locks.map((lock) => lock.release()));
+        assert.ok((await granted) - releasedAt < 500);
+
+        await hold();
+        const failure = assert.rejects(wait(), { name: "ContendedError" });
+        await sleep(120_000);
+        const [since, before] = [world.now, world.invocation.requests];
+        await failure;
+        const [seconds, requests] = [(world.now - since) / 1000, world.invocation.requests - before];
+        assert.ok(seconds > 3470 && requests <= 1.2 * seconds + 45, `${requests} requests in ${seconds} s`);
+    });
+}

@@ -26,9 +26,16 @@ pub struct Retry {
     max_delay_nanos: u64,
     first: First,
     is_exact: bool,
-    /// Whether a retry delay is shortened if necessary, so that the last attempt still begins
-    /// before the wait ends. Set by `spread`.
-    covers_wait: bool,
+    /// Set by `spread_attempts`. A retry delay is then shortened if necessary, so that the last
+    /// attempt still begins before the wait ends.
+    spread: Option<Spread>,
+}
+
+/// Whether a platform counts the requests of a call whose attempts are spread over its wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Spread {
+    Metered,
+    Unmetered,
 }
 
 /// The deadline of the first attempt.
@@ -82,7 +89,7 @@ impl Retry {
             max_delay_nanos: nanos(Self::MAX_DELAY),
             first: First::InFull,
             is_exact: false,
-            covers_wait: false,
+            spread: None,
         }
     }
 
@@ -148,6 +155,10 @@ impl Retry {
 
     pub(crate) const fn is_exact(&self) -> bool {
         self.is_exact
+    }
+
+    pub(crate) const fn is_unmetered(&self) -> bool {
+        matches!(self.spread, Some(Spread::Unmetered))
     }
 
     /// Returns `true` if nothing is granted after the wait.
@@ -223,7 +234,7 @@ impl Retry {
 
         let margin = LAST_ATTEMPT_NANOS.min(self.wait_nanos / u64::from(self.max_attempts));
         let last = wait_deadline.minus_nanos(margin);
-        let at = if self.covers_wait && now < last { at.min(last) } else { at };
+        let at = if self.spread.is_some() && now < last { at.min(last) } else { at };
         (at < wait_deadline).then_some(at)
     }
 
@@ -298,9 +309,13 @@ const fn split_mix(seed: u64) -> u64 {
 
 /// Spreads `attempts` evenly over `wait`. The last one begins shortly before the wait ends, however
 /// long the earlier ones took.
+///
+/// Unless the call `is_metered`, its session's command budget applies only after
+/// [`UNMETERED_WAIT`](crate::settings::UNMETERED_WAIT).
 #[must_use]
-pub fn spread_attempts(wait: Duration, attempts: NonZeroU32) -> Retry {
+pub fn spread_attempts(wait: Duration, attempts: NonZeroU32, is_metered: bool) -> Retry {
     let delay = wait / (attempts.get() - 1).max(1);
     let retry = Retry::within(wait).with_max_attempts(attempts).with_delays(delay, delay);
-    Retry { covers_wait: true, ..retry }
+    let spread = if is_metered { Spread::Metered } else { Spread::Unmetered };
+    Retry { spread: Some(spread), ..retry }
 }

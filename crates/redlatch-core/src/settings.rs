@@ -42,6 +42,11 @@ pub const MAX_REQUESTS: u32 = 40;
 /// The maximum poll interval. A long wait is allowed more requests rather than longer intervals,
 /// because a released lock should not stay unused for minutes.
 pub const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
+/// If no platform counts its requests, a waiter over HTTP has no budget for this long.
+///
+/// Keeping a turn takes a few commands a second, and a standby in `lead` waits for hours. Without
+/// this limit, the standby would multiply the bill from a provider that charges for each command.
+pub const UNMETERED_WAIT: Duration = Duration::from_mins(2);
 
 const MIN_FENCE_RETENTION_SECS: u64 = 60;
 

@@ -6,23 +6,18 @@
 //!
 //! Requests that count toward this limit are called *metered*. Commands on an open TCP connection
 //! are not metered, and neither are requests outside of Workers. If requests are not metered, a
-//! longer wait gets a larger budget.
+//! longer wait gets a larger budget, and a waiter for a lock or a permit has none at first: see
+//! [`UNMETERED_WAIT`].
 
 use core::num::NonZeroU32;
 use core::time::Duration;
 
 use redlatch_core::Retry;
-use redlatch_core::internal::settings::{MAX_POLL_DELAY, MAX_REQUESTS, WAIT};
+use redlatch_core::internal::settings::{MAX_POLL_DELAY, MAX_REQUESTS, UNMETERED_WAIT, WAIT};
 
-/// How many extra requests a call gets for each second that its wait exceeds [`WAIT`], if requests
-/// are not metered. Half this rate is too low: with 20 queued waiters, some run out of requests for
-/// polling the lock before their turn comes.
+/// How many extra requests a call gets for each second that its wait exceeds [`WAIT`], up to
+/// [`UNMETERED_WAIT`], if requests are not metered.
 const REQUESTS_PER_SECOND: u32 = 8;
-/// The wait at which the budget stops growing.
-///
-/// A waiter spends its whole budget, and a standby in `lead` waits for hours. Without this cap,
-/// such a standby would multiply the bill from a provider that charges for each command.
-const MAX_GROWING_WAIT: Duration = Duration::from_mins(2);
 /// The cap on the result of [`extra`], so that adding it to other budgets cannot overflow.
 const MAX_EXTRA: u32 = 1 << 30;
 
@@ -39,7 +34,7 @@ pub(crate) fn extra(
         Some(delay) => Some((for_delay(wait, nodes, delay, false) - MAX_REQUESTS).min(MAX_EXTRA)),
         None if is_metered => None,
         None => {
-            let seconds = wait.min(MAX_GROWING_WAIT).as_secs().saturating_sub(WAIT.as_secs());
+            let seconds = wait.min(UNMETERED_WAIT).as_secs().saturating_sub(WAIT.as_secs());
             Some(REQUESTS_PER_SECOND * seconds as u32)
         }
     }
@@ -67,10 +62,14 @@ pub(crate) fn spread(
     let extra = extra(wait, nodes, None, is_metered).unwrap_or(0);
     let budget = (MAX_REQUESTS + extra).saturating_sub(others);
     let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, budget));
-    (
-        redlatch_core::internal::spread_attempts(wait, attempts),
-        commands(attempts.get(), nodes).max(budget),
-    )
+    let retry = redlatch_core::internal::spread_attempts(wait, attempts, is_metered);
+
+    // An unmetered call gets commands only for the attempts after `UNMETERED_WAIT`.
+    let free_seconds = if is_metered { 0 } else { UNMETERED_WAIT.as_secs() };
+    let free = u64::from(attempts.get() - 1) * free_seconds / wait.as_secs().max(1);
+    let charged = u64::from(attempts.get()).saturating_sub(free).max(2) as u32;
+    let commands = commands(charged.min(attempts.get()), nodes);
+    (retry, commands.max(MAX_REQUESTS.saturating_sub(others)))
 }
 
 /// Returns the command budget for a call whose `delay` between attempts was set by the application.

@@ -186,7 +186,7 @@ fn what_is_dropped_is_released() {
 }
 
 #[test]
-fn a_taken_lock_costs_at_most_40_requests() {
+fn a_taken_lock_costs_a_worker_at_most_40_requests() {
     for (nodes, down) in [(1, 0), (3, 0), (3, 1), (3, 2), (3, 3), (5, 2)] {
         let world = World::of(nodes);
         let holder = world.client();
@@ -197,7 +197,8 @@ fn a_taken_lock_costs_at_most_40_requests() {
             world.fault(node, Fault::Down);
         }
         world.requests.set(0);
-        let error = world.run(world.http_client().acquire("report", 60 * SECOND)).unwrap_err();
+        let waiter = deployed::metered_client(&world);
+        let error = world.run(waiter.acquire("report", 60 * SECOND)).unwrap_err();
         assert_eq!(error.is_contended(), down * 2 < nodes, "{error}");
         world.pass(600 * SECOND);
         let requests = world.requests.get();
@@ -588,9 +589,9 @@ fn fifty_waiters_learn_within_half_a_second_that_a_job_is_done() {
 }
 
 #[test]
-fn waiting_for_a_job_or_a_permit_costs_at_most_40_requests() {
+fn waiting_for_a_job_or_a_permit_costs_a_worker_at_most_40_requests() {
     let world = World::of(3);
-    let (holder, waiter) = (world.http_client(), world.http_client());
+    let (holder, waiter) = (world.http_client(), deployed::metered_client(&world));
     let names = (1..=100).map(|permit| format!("exports#{permit}")).chain(["job@1".to_owned()]);
     let _held = world.run(join_all(names.map(|name| holder.acquire(name, DAY))));
     let options = Options::new(DAY).wait(10 * SECOND);

@@ -10,11 +10,11 @@
 //!                                         └──────────────────────┘
 //! ```
 //!
-//! On sockets the call also waits in the nodes' queues, and over HTTP it only polls. The module
-//! `waiting` contains the differences.
+//! A call without a request budget also waits in the nodes' queues, and a call with one only polls.
+//! The module `waiting` contains the differences.
 //!
 //! At the end of its wait, the call reads the permits one last time, and tries each one that is
-//! free. Over HTTP, it stops trying when its request budget is spent.
+//! free. It stops trying if its request budget is spent.
 //!
 //! A call fails with the error of its latest attempt, because a read cannot tell a full semaphore
 //! from an outage: the surviving nodes have the keys of other calls' doomed attempts (R8). If that
@@ -32,7 +32,7 @@ use super::Failure;
 use crate::connecting::LAST_READ_TIMEOUT;
 use crate::load::Link;
 use crate::quorum::{NodeId, NodeSet, Quorum};
-use crate::settings::{ASK_TIMEOUT, MAX_POLL_DELAY, Refusal};
+use crate::settings::{ASK_TIMEOUT, MAX_POLL_DELAY, Refusal, UNMETERED_WAIT};
 use crate::time::nanos;
 
 pub const MAX_PERMITS: usize = permits::MAX_PERMITS;
@@ -75,6 +75,8 @@ pub struct Search {
     quorum: Quorum,
     permits: Permits,
     waiting: Waiting,
+    /// Replaces `waiting` once the call has waited for [`UNMETERED_WAIT`].
+    later: Option<Waiting>,
     phase: Phase,
     strategy: Strategy,
     wait_nanos: u64,
@@ -122,6 +124,7 @@ impl Search {
             quorum,
             permits: Permits::new(count, seed),
             waiting: Waiting::new(quorum, link, wait, seed),
+            later: None,
             phase: Phase::Start,
             strategy: Strategy::Reads,
             wait_nanos: nanos(wait),
@@ -134,17 +137,20 @@ impl Search {
         }
     }
 
-    /// Adds `requests` to the default request budget of a search over HTTP.
+    /// Adds `requests` to the default request budget of a search over HTTP. Unless the search
+    /// `is_metered`, it waits as on sockets for [`UNMETERED_WAIT`], and has a budget only later.
     #[must_use]
-    pub const fn with_extra_requests(mut self, requests: Option<u32>) -> Self {
+    pub const fn with_budget(mut self, requests: Option<u32>, is_metered: bool) -> Self {
         if let Some(requests) = requests {
             self.waiting.add_requests(requests);
+        }
+        if !is_metered && self.waiting.counts_requests() {
+            self.later = Some(mem::replace(&mut self.waiting, Waiting::IN_QUEUES));
         }
         self
     }
 
-    /// Returns `true` if the search has stopped polling early because its default request budget
-    /// was spent. This is checked once, when the pause before the last read begins.
+    /// Returns `true` if the default request budget has made the search poll rarely, or stop early.
     #[must_use]
     pub const fn has_spent_budget(&self) -> bool {
         self.waiting.is_spent()
@@ -309,8 +315,14 @@ impl Search {
             return Step::Fail;
         }
 
-        // The first read is immediate, because only one random permit was tried so far.
         let left = self.wait_nanos.saturating_sub(elapsed);
+        if let Some(mut later) = self.later.take_if(|_| elapsed >= nanos(UNMETERED_WAIT)) {
+            later.keep_share(left, self.wait_nanos);
+            self.waiting = later;
+            self.queues = [0; 2];
+        }
+
+        // The first read is immediate, because only one random permit was tried so far.
         let mut delay = 0;
         if self.reads > 0 {
             delay = self.waiting.delay_nanos(elapsed, left, self.permits.draw() as u8);

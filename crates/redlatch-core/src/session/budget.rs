@@ -11,6 +11,8 @@ use crate::quorum::NodeSet;
 pub(crate) struct Budget {
     pub(crate) max: u32,
     pub(crate) used: u32,
+    /// Whether commands are free for now: they are not added to `used`, and peeks are unlimited.
+    pub(crate) is_waived: bool,
     /// How many of the `used` commands repeat a release, because the node accepted the attempt only
     /// after its first release was sent (R6).
     pub(crate) late: u32,
@@ -22,8 +24,14 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) const UNLIMITED: Self =
-        Self { max: u32::MAX, used: 0, late: 0, released: None, sent_to: NodeSet::EMPTY };
+    pub(crate) const UNLIMITED: Self = Self {
+        max: u32::MAX,
+        used: 0,
+        is_waived: false,
+        late: 0,
+        released: None,
+        sent_to: NodeSet::EMPTY,
+    };
 
     /// Returns `true` if the command is to be sent, and charges it to the budget. Returns `false`
     /// only for a duplicate release, during an acquire or once the budget is used up.
@@ -47,7 +55,7 @@ impl Budget {
             self.sent_to.insert(id.node);
         }
 
-        self.used = self.used.saturating_add(1);
+        self.used = self.used.saturating_add((!self.is_waived).into());
         true
     }
 
@@ -56,7 +64,8 @@ impl Budget {
     pub(crate) fn accepted(&mut self, id: &CommandId) {
         if id.kind != Kind::Release && self.sent_to.contains(id.node) {
             self.sent_to.remove(id.node);
-            self.late = self.late.saturating_add((self.released == Some(id.token)).into());
+            let is_charged = self.released == Some(id.token) && !self.is_waived;
+            self.late = self.late.saturating_add(is_charged.into());
         }
     }
 

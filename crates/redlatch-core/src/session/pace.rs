@@ -24,27 +24,36 @@
 //!
 //! A budget allows only `peeks` more peeks. The poller has waited for the time `waited`, and the
 //! time `rest` remains until its last attempt. `turn` is now at least 20 ms, and the delay gets one
-//! more upper bound and three lower bounds. The lower bounds take precedence:
+//! more upper bound and five lower bounds. The lower bounds take precedence:
 //!
 //! ```text
+//! even     = rest / (peeks + 1)
 //! cautious = min(max(quickest, ahead * 20 ms) + 50 ms, max(2 * waited, 400 ms))
 //! delay    = max(
-//!     min(base, cautious),                       (1)
-//!     min(rest / (peeks + 1), stalled_for / 2),  (2)
-//!     rest / 3^peeks,                            (3)
-//!     400 ms / (peeks + 1),                      (4)
+//!     min(base, cautious),                               (1)
+//!     min(even, stalled_for / 2),                        (2)
+//!     rest / 3^peeks,                                    (3)
+//!     400 ms / (peeks + 1),                              (4)
+//!     min(even, ahead * measured time per holder),       (5)
+//!     min(even / 12, 400 ms),                            (6)
 //! )
 //! ```
 //!
-//! 1. `cautious` applies only to a writer with `peeks > AMPLE_PEEKS`. Such a poller can afford
-//!    extra peeks, which correct a wrong estimate of `turn` early.
+//! 1. `cautious` applies only to a writer with *ample* peeks: more than `AMPLE_PEEKS` for each 10 s
+//!    of `rest`. Such a poller can afford extra peeks, which correct a wrong estimate early.
 //! 2. While the queue stands still, the delay grows until the peeks are spread evenly over `rest`.
+//!    The term is capped at 400 ms for the first waiter of a moving queue.
 //! 3. With this delay, the peeks still last for the whole wait if each later delay is three times
 //!    the previous one. The term is capped at 400 ms at the front of a moving queue.
 //! 4. This term applies only if `peeks <= SCARCE_PEEKS`. It keeps the poller from spending its last
 //!    peeks within one turn.
+//! 5. A writer without ample peeks sleeps through the turns of the waiters ahead. It would
+//!    otherwise reach the front of a slow queue without peeks.
+//! 6. This term applies only if `even > MAX_AMPLE_SPACING_NANOS`. It keeps a long wait from
+//!    spending its peeks on the first holder.
 
-use crate::time::Instant;
+use crate::settings::WAIT;
+use crate::time::{Instant, nanos};
 
 const MILLI: u64 = 1_000_000;
 /// The longest delay for the first waiter in the queue, so that it peeks during its reservation of
@@ -56,12 +65,18 @@ const MAX_MOVING_NANOS: u64 = 1_200 * MILLI;
 /// If a writer's budget allows more peeks than this, it shortens its delays, so that it notices a
 /// wrong estimate early.
 const AMPLE_PEEKS: u32 = 15;
-/// With more than `AMPLE_PEEKS` peeks left, a writer's delay is capped. The cap is the time that
-/// the waiters ahead would need at their fastest, plus this margin.
+/// Peeks are not ample if they would be further apart than this, when spread over the wait.
+const MAX_AMPLE_SPACING_NANOS: u64 = nanos(WAIT) / (AMPLE_PEEKS as u64 + 1);
+/// Sparse peeks are apart by at least their even spacing divided by this. With a higher divisor, a
+/// long wait on three nodes runs out of peeks. With a lower one, the poller is slow to take a lock
+/// that is held only briefly.
+const SPARSE_DIVISOR: u64 = 12;
+/// With ample peeks, a writer's delay is capped. The cap is the time that the waiters ahead would
+/// need at their fastest, plus this margin.
 const MAX_AMPLE_DELAY_NANOS: u64 = 50 * MILLI;
 /// If the budget allows this many peeks or fewer, each delay is at least
 /// `MAX_DELAY_NANOS / (peeks + 1)`.
-const SCARCE_PEEKS: u32 = 13;
+pub(super) const SCARCE_PEEKS: u32 = 13;
 /// The shortest delay without a budget, which is the resolution of timers.
 const MIN_DELAY_NANOS: u64 = MILLI;
 /// The lower bound on the estimated time per holder, if the poller has a command budget. Following
@@ -187,19 +202,28 @@ impl Pace {
         let delay = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_DELAY_NANOS + quickest);
         let Some(peeks) = peeks else { return delay.max(MIN_DELAY_NANOS) };
 
+        // `even` spreads the peeks and the last attempt evenly over the rest of the wait.
+        let even = rest_nanos / (u64::from(peeks) + 1);
+        let is_sparse = even > MAX_AMPLE_SPACING_NANOS;
+
         // If the budget has peeks to spare, cap the delay at `cautious`. That cap is at most twice
         // the time waited so far, or 400 ms if that is more. The cap is needed because turns and
         // round trips are unusually slow while many waiters arrive, which inflates the estimate. A
         // waiter that peeks too late holds up all others.
         let soonest = quickest.max(ahead * MIN_LIMITED_TURN_NANOS) + MAX_AMPLE_DELAY_NANOS;
         let cautious = soonest.min(waited_nanos.saturating_mul(2).max(MAX_DELAY_NANOS));
-        let is_ample = peeks > AMPLE_PEEKS && !self.is_reader;
+        let is_ample = peeks > AMPLE_PEEKS && !is_sparse && !self.is_reader;
         let delay = if is_ample { delay.min(cautious) } else { delay };
 
-        // `even` is the delay that spreads the peeks and the last attempt evenly over the rest of
-        // the wait. While the queue stands still, the delay grows towards `even`: the longer a
-        // holder has kept the lock, the more likely it keeps it for the whole wait.
-        let even = rest_nanos / (u64::from(peeks) + 1);
+        // While the queue stands still, the delay grows towards `even`: the longer a holder has
+        // kept the lock, the more likely it keeps it for the whole wait.
+        let is_next = ahead == 0 && self.is_imminent(now);
+        let patient = if is_next { MAX_DELAY_NANOS.min(stalled_for / 2) } else { stalled_for / 2 };
+
+        // Without peeks to spare, save them for the front of the queue and for later holders.
+        let until_front =
+            if is_ample || self.is_reader { 0 } else { self.turn_nanos.saturating_mul(ahead) };
+        let sparse = if is_sparse { MAX_DELAY_NANOS.min(even / SPARSE_DIVISOR) } else { 0 };
 
         // `least` is a lower bound on the delay. If the delays start at `least` and triple each
         // time, the remaining peeks can still cover the rest of the wait.
@@ -213,6 +237,6 @@ impl Pace {
             least.max(MAX_DELAY_NANOS / u64::from(peeks + 1))
         };
 
-        delay.max(even.min(stalled_for / 2)).max(least)
+        delay.max(even.min(patient.max(until_front))).max(least).max(sparse)
     }
 }

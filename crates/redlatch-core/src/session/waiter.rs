@@ -14,7 +14,7 @@
 //! ```
 
 use super::budget::Budget;
-use super::pace::Pace;
+use super::pace::{Pace, SCARCE_PEEKS};
 use crate::clock::NodeClock;
 use crate::command::{Command, CommandId, Kind, Op};
 use crate::lease::Proposal;
@@ -22,6 +22,7 @@ use crate::lock::{Lock, QueuedWait};
 use crate::names::{PLACE_MS, RESERVATION_MS};
 use crate::queue::{QueuePosition, Standing, Waiting};
 use crate::quorum::{NodeId, NodeSet};
+use crate::settings::UNMETERED_WAIT;
 use crate::time::{Instant, nanos};
 
 const MILLI: u64 = 1_000_000;
@@ -29,6 +30,9 @@ const PLACE_NANOS: u64 = PLACE_MS * MILLI;
 /// How long before its expiry a queue entry is renewed, to allow for a late timer and a slow
 /// network.
 const RENEWAL_MARGIN_NANOS: u64 = 900 * MILLI;
+/// How often the first waiter peeks while its budget is waived. A longer delay overloads a lock
+/// that jobs of a second keep 80 % busy. A shorter one costs commands and gains little.
+const FRONT_DELAY_NANOS: u64 = 100 * MILLI;
 
 /// The queueing state of one acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -70,6 +74,8 @@ pub(crate) struct Waiter {
     /// Whether `take_turn` has scheduled the next attempt. While this is set, further reports of
     /// the poller's status in the queue are ignored.
     has_turn: bool,
+    /// Whether peeks have become scarce, so that the queue could stall or a turn pass unnoticed.
+    pub(crate) was_rationed: bool,
     pace: Pace,
 }
 
@@ -101,6 +107,7 @@ impl Waiter {
             peek: None,
             turns: 0,
             has_turn: false,
+            was_rationed: false,
             pace: Pace::new(now, lock.config().is_shared()),
         }
     }
@@ -307,6 +314,12 @@ impl Waiter {
         })
     }
 
+    /// Returns `true` while the budget does not apply yet, because no platform counts the requests.
+    pub(crate) fn is_unmetered(&self, now: Instant, lock: &Lock) -> bool {
+        let waited = now.nanos_since(self.started).saturating_add(self.waited_nanos);
+        lock.config().retry().is_unmetered() && waited < nanos(UNMETERED_WAIT)
+    }
+
     /// Returns when to call [`advance`](Self::advance).
     pub(crate) fn timeout(&self, lock: &Lock, budget: &Budget) -> Option<Instant> {
         let at = self.peek_at.min(self.renew_at(lock, budget, &lock.queued_wait()?));
@@ -367,6 +380,9 @@ impl Waiter {
         // the attempts are not to be spread.
         let is_spread = has_end(lock) && !lock.config().retry().is_counted();
         let even = match budget.spare(nodes) {
+            Some(_) if is_spread && budget.is_waived => {
+                rest / u64::from(lock.attempts_left().max(1))
+            }
             Some(spare) if is_spread => rest / (u64::from(spare) / (2 * nodes as u64) + 1),
             Some(_) | None => 0,
         };
@@ -395,6 +411,11 @@ impl Waiter {
         let rest = last.nanos_since(sent);
 
         let mut at = sent.plus_nanos(self.pace.delay_nanos(now, ahead, peeks, waited, rest));
+        if budget.is_waived && ahead == 0 {
+            // The lock is unused until the first waiter peeks, which slows down the whole queue.
+            // Relax as the wait grows, because the holder is then likely to stay.
+            at = at.min(sent.plus_nanos(FRONT_DELAY_NANOS.max(waited / 100)));
+        }
         if let Some(free_in) = free_in
             && ahead == 0
         {
@@ -404,6 +425,7 @@ impl Waiter {
 
         let at = if sent < last { at.min(last) } else { at };
         self.peek_at = if peeks == Some(0) { Instant::MAX } else { at };
+        self.was_rationed |= peeks.is_some_and(|peeks| peeks <= SCARCE_PEEKS);
     }
 
     /// Returns when a listener should retry, if its attempt was rejected because the key is
@@ -455,6 +477,10 @@ impl Waiter {
     /// Returns how many more peeks the budget allows, or `None` if there is no limit. Commands are
     /// set aside for one attempt, and for renewing the queue entry until the wait ends.
     fn peeks(&self, now: Instant, lock: &Lock, budget: &Budget) -> Option<u32> {
+        if budget.is_waived {
+            return None;
+        }
+
         let nodes = lock.config().quorum().nodes().len();
         if self.pace.is_imminent(now) {
             // Our turn is near, so also spend the commands that were set aside for renewing the

@@ -103,7 +103,9 @@ describe("cost", () => {
         });
     }
 
-    test("a semaphore of 100 permits that are all taken costs 40 requests at most", async () => {
+    test("a semaphore of 100 permits that are all taken costs a Worker 40 requests at most", async (t) => {
+        globalThis.EdgeRuntime = "pretended";
+        t.after(() => delete globalThis.EdgeRuntime);
         for (let permit = 1; permit <= 100; permit += 1) await all("SET", `full#${permit}`, "another");
         const { redlatch, bodies, background, options } = metered();
         const semaphore = new Semaphore(redlatch, "full", 100);

@@ -177,9 +177,17 @@ impl Core {
 
     /// Starts a [`Search`] for a permit, replacing any earlier search of this `Core`. `extra` is
     /// from [`Self::extra_requests`].
-    pub fn search(&self, link: u32, permits: usize, wait: f64, seed: u32, extra: i32) {
+    pub fn search(
+        &self,
+        link: u32,
+        permits: usize,
+        wait: f64,
+        seed: u32,
+        extra: i32,
+        is_metered: bool,
+    ) {
         let search = Search::new(self.0.quorum, link_of(link), permits, duration(wait), seed);
-        self.0.search.replace(Some(search.with_extra_requests(extra.try_into().ok())));
+        self.0.search.replace(Some(search.with_budget(extra.try_into().ok(), is_metered)));
     }
 
     /// As [`Search::has_spent_budget`].

@@ -60,6 +60,11 @@ fn client(world: &World, is_worker: bool) -> (Redlatch, Rc<Cell<Duration>>) {
     (world.http_builder().runtime(runtime).build().expect("a client"), lag)
 }
 
+/// Returns a client over REST in a Worker, whose requests the platform counts.
+pub(crate) fn metered_client(world: &World) -> Redlatch {
+    client(world, true).0
+}
+
 fn client_of(world: &World, builder: Builder, is_worker: bool) -> Redlatch {
     let runtime = Lagging { world: world.clone(), lag: Rc::default(), is_worker };
     builder.runtime(runtime).build().expect("a client")

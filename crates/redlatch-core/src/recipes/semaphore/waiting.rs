@@ -26,14 +26,14 @@ pub(super) enum Waiting {
     /// arrival time, and a release hands the permit to the first waiter. The call also keeps
     /// reading the state of all permits, to find a free one or a queue that moves faster.
     ///
-    /// This variant has no request budget. It is chosen on sockets, and also over HTTP if the wait
-    /// is zero. A call with a zero wait joins no queue.
+    /// This variant has no request budget. It is chosen on sockets, at the start of an unmetered
+    /// wait over HTTP, and if the wait is zero. A call with a zero wait joins no queue.
     InQueues {
         /// For each queue, the call may leave once it has made this many reads in total.
         stays_until: [u32; 2],
     },
-    /// The call only polls, so waiters are not ordered. This variant is used over HTTP, where
-    /// moving from one permit's queue to another would cost a quarter of the call's requests.
+    /// The call only polls, so waiters are not ordered. Moving from one permit's queue to another
+    /// would cost a quarter of the call's requests.
     Polls(Budget),
 }
 
@@ -50,18 +50,20 @@ pub(super) struct Budget {
     has_overdraft: bool,
     /// Whether the application has raised the budget above the default, with `add_requests`.
     is_lifted: bool,
-    /// Whether the budget ran out before the final read. `use_reserve` sets this if `spare` is too
-    /// small for another read and attempt.
+    /// Whether the budget has stretched a delay beyond `MAX_BACKOFF_NANOS`, or ran out before the
+    /// final read.
     is_spent: bool,
     /// The round-robin offset, so that calls start their reads at different nodes.
     first_index: usize,
 }
 
 impl Waiting {
+    pub(super) const IN_QUEUES: Self = Self::InQueues { stays_until: READS_BEFORE_LEAVING };
+
     pub(super) fn new(quorum: Quorum, link: Link, wait: Duration, seed: u32) -> Self {
         // A call without a wait joins no queue, and tries each free permit regardless of the cost.
         if link == Link::Sockets || wait.is_zero() {
-            return Self::InQueues { stays_until: READS_BEFORE_LEAVING };
+            return Self::IN_QUEUES;
         }
 
         // A round is one request to each node. Reserve two rounds for the first attempt, one
@@ -90,7 +92,7 @@ impl Waiting {
 
     /// Returns the delay before the next read, when `elapsed` nanoseconds of the call's wait have
     /// passed and `left` remain.
-    pub(super) fn delay_nanos(&self, elapsed: u64, left: u64, jitter: u8) -> u64 {
+    pub(super) fn delay_nanos(&mut self, elapsed: u64, left: u64, jitter: u8) -> u64 {
         let jitter = u64::from(jitter);
         let Self::Polls(budget) = self else {
             return elapsed.clamp(250 * MILLI, 1_000 * MILLI) / 1_024 * (768 + jitter);
@@ -110,6 +112,7 @@ impl Waiting {
         let backoff =
             if budget.is_lifted { MAX_BACKOFF_NANOS.min(elapsed / 2) } else { elapsed / 2 };
         let delay = least.max(backoff).max(50 * MILLI);
+        budget.is_spent |= delay > MAX_BACKOFF_NANOS;
         (delay / 256).saturating_mul(128 + jitter).min(nanos(MAX_POLL_DELAY))
     }
 
@@ -162,6 +165,14 @@ impl Waiting {
         }
     }
 
+    /// Reduces the budget of a whole `wait` to the share of the time that is `left`.
+    pub(super) fn keep_share(&mut self, left: u64, wait: u64) {
+        if let Self::Polls(budget) = self {
+            let nanos_per_request = wait / u64::from(budget.spare).max(1);
+            budget.spare = (left / nanos_per_request.max(1)) as u32;
+        }
+    }
+
     pub(super) const fn is_spent(&self) -> bool {
         matches!(self, Self::Polls(Budget { is_spent: true, is_lifted: false, .. }))
     }
@@ -194,7 +205,7 @@ impl Waiting {
     /// Makes the requests that were reserved for the final read and attempt available.
     pub(super) const fn use_reserve(&mut self) {
         if let Self::Polls(budget) = self {
-            budget.is_spent = budget.spare <= 2 * budget.round;
+            budget.is_spent |= budget.spare <= 2 * budget.round;
             budget.spare += 1 + 2 * budget.round;
         }
     }

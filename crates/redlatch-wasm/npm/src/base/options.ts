@@ -56,9 +56,9 @@ export interface LockOptions {
      * The maximum number of attempts within `wait`.
      *
      * With nodes behind HTTP, the default follows from the call's request budget. That budget is
-     * about 40 requests to all nodes together, which allows 6 attempts with three nodes. It grows
-     * if `wait` is longer than 10 s, except in a Worker that uses REST. If `wait` is longer than
-     * half a minute, the call still makes an attempt at least every 5 s.
+     * about 40 requests to all nodes together, which allows 6 attempts with three nodes. Except
+     * in a Worker that uses REST, it grows if `wait` is longer than 10 s, and limits polling only
+     * after two minutes. A long wait still makes an attempt at least every 5 s.
      */
     readonly maxAttempts?: number;
     /**

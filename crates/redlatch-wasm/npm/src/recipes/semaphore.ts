@@ -52,8 +52,8 @@ const CALL_ENDED = "the call is over";
  * if the name has no hash tag on a Redis Cluster, the waiter instead tries all permits once a
  * second.
  *
- * Over HTTP, each call has a limited budget of requests. To stay within it, a waiter behaves
- * differently:
+ * Over REST in a Worker, a call has a budget of requests. Over TCP in a Worker, and over REST
+ * elsewhere, it has one after two minutes. To stay within the budget, a waiter behaves differently:
  *
  * - It polls instead of joining a queue, so waiters are not served in order.
  * - If other clients beat it to a permit a few times, it makes one last attempt at the end of its
@@ -254,7 +254,7 @@ class Search {
 
         const seed = 2 ** 32 * Math.random();
         const extra = extraRequests(context, wait, this.options);
-        core.search(context.link, this.locks.length, wait, seed, extra);
+        core.search(context.link, this.locks.length, wait, seed, extra, context.isMetered);
 
         try {
             await this.#takeSteps({ maxOutage: wait - waited, onAttempt });

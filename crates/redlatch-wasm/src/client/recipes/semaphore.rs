@@ -28,8 +28,8 @@ use crate::nodes::{Purpose, Value};
 /// or if the name has no hash tag on a Redis Cluster, the waiter instead tries all permits once a
 /// second.
 ///
-/// Over HTTP, each call has a limited budget of requests. To stay within it, a waiter behaves
-/// differently:
+/// Over REST in a Worker, a call has a budget of requests. Over TCP in a Worker, and over REST
+/// elsewhere, it has one after two minutes. To stay within it, a waiter behaves differently:
 ///
 /// - It polls instead of joining a queue, so waiters are not served in order.
 /// - If other clients beat it to a permit a few times, it makes one last attempt at the end of its
@@ -113,7 +113,7 @@ impl Semaphore {
         let seed = u128::from_be_bytes(inner.nonce()?) as u32;
         let wait = options.max_wait();
         let search = Search::new(inner.quorum, inner.link, permits.count, wait, seed)
-            .with_extra_requests(inner.extra_requests(wait, &options));
+            .with_budget(inner.extra_requests(wait, &options), inner.is_metered);
         let read = |node, after, timeout| self.read(node, after, timeout);
         let found = find_permit(search, &options, elapsed, acquire, read);
         let (guard, max_requests) = found.await.map_err(explain)?;
