@@ -322,7 +322,7 @@ export class Application {
     /** Whether the error names a budget that applies, and the invocation has used much of it. */
     #namesSpentBudget(error, invocation) {
         const isMetered = this.#plan.runtime !== "node" && this.#plan.transport !== "socket";
-        return isMetered && error.message.includes("spent its request budget") && invocation.requests > MAX_REQUESTS / 2;
+        return isMetered && error.message.includes("limited by its request budget") && invocation.requests > MAX_REQUESTS / 2;
     }
 
     #enter(resource, caller, lock) {

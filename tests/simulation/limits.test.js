@@ -484,7 +484,7 @@ for (const [kind, call] of Object.entries(waits)) {
         const nodes = nodesOf({ fault: { kind: "outage", nodes: 3, from: 0, to: HOUR } });
         const failure = (options) => call(worker(nodes), { wait: 30_000, ...options }, () => {}).catch((error) => error.message);
 
-        assert.match(await failure({}), /spent its request budget.*`retryDelay`/);
+        assert.match(await failure({}), /limited by its request budget.*`retryDelay`/);
         assert.doesNotMatch(await failure({ retryDelay: [250, 250] }), /budget/);
         assert.doesNotMatch(await failure({ wait: 0 }), /budget/);
     });

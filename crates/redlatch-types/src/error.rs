@@ -451,7 +451,7 @@ impl fmt::Display for Error {
 
         if self.votes().is_some_and(|votes| votes.has_spent_budget) {
             f.write_str(
-                "; the call has spent its request budget: if your plan allows more subrequests, \
+                "; the call was limited by its request budget: if your plan allows more subrequests, \
                  set `retry_delay` to lift it",
             )?;
         }

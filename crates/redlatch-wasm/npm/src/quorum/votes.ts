@@ -177,10 +177,10 @@ export function isVetoed({ message }: ContendedError): boolean {
     return message.endsWith(VETO_ADVICE);
 }
 
-/** Appends to an error that its call has exhausted its request budget in a Worker. */
+/** Appends to an error that the request budget of a Worker has limited its call. */
 export function noteSpentBudget(error: Error): void {
     error.message +=
-        "; the call has spent its request budget: if your plan allows more subrequests, " +
+        "; the call was limited by its request budget: if your plan allows more subrequests, " +
         "set `retryDelay` to lift it";
 }
 
