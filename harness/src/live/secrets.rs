@@ -1,13 +1,15 @@
 //! Hides the secrets of the environment, which child processes inherit and may print.
 //!
-//! A secret is the value of a variable such as `DB_PASSWORD`. Programs often print only a part of a
-//! secret: pytest elides the middle of a long string, and a private key spans several lines. So the
-//! search is for fragments.
+//! A secret is the value of a variable such as `DB_PASSWORD`, or the password of a URL in any
+//! variable. Programs often print only a part of a secret: pytest elides the middle of a long
+//! string, and a private key spans several lines. So the search is for fragments.
 
 use std::collections::HashSet;
 use std::env;
 use std::path::Path;
 use std::sync::LazyLock;
+
+use percent_encoding::percent_decode_str;
 
 /// The placeholder for a secret.
 pub(super) const PLACEHOLDER: &str = "***";
@@ -68,7 +70,21 @@ struct Secrets {
 
 impl Secrets {
     fn add_variable(&mut self, name: &str, value: &str) {
-        if !is_secret_name(name) || is_ordinary_value(value) {
+        if is_secret_name(name) {
+            self.add_secret(value);
+        }
+
+        // A driver parses its URL, so a program may print the password alone, and decoded.
+        for address in value.split_whitespace().flat_map(|word| word.split("://").skip(1)) {
+            for password in user_password(address).into_iter().chain(query_passwords(address)) {
+                self.add_secret(password);
+                self.add_secret(&percent_decode_str(password).decode_utf8_lossy());
+            }
+        }
+    }
+
+    fn add_secret(&mut self, value: &str) {
+        if is_ordinary_value(value) {
             return;
         }
 
@@ -115,6 +131,25 @@ impl Secrets {
         }
         safe
     }
+}
+
+/// Returns the password in `user:password@host/path`. People often forget to escape a password, so
+/// it may contain `/` and `@`, which a strict parser of URLs would reject or misread.
+fn user_password(address: &str) -> Option<&str> {
+    let (user, rest) = address.split_once(':')?;
+    let first_at = rest.find('@')?;
+    let host_end = rest[first_at..].find(['/', '?']).map_or(rest.len(), |end| first_at + end);
+    let (password, _) = rest[..host_end].rsplit_once('@')?;
+
+    // In `host:8080/packages/@scope`, the colon precedes a port, and the `@` is part of the path.
+    let is_port = password.split_once('/').is_some_and(|(port, _)| port.parse::<u16>().is_ok());
+    (!is_port && !user.contains('/')).then_some(password)
+}
+
+/// Returns the values of parameters such as `?password=`. JDBC may separate them with `;`.
+fn query_passwords(address: &str) -> impl Iterator<Item = &str> {
+    let parameters = address.split(['?', '&', ';', ',']).filter_map(|part| part.split_once('='));
+    parameters.filter(|(name, _)| is_secret_name(name)).map(|(_, value)| value)
 }
 
 fn is_secret_name(name: &str) -> bool {
@@ -179,6 +214,28 @@ mod tests {
             ("made-up line\nanother line", "> another line", "> ***"),
         ] {
             assert_eq!(hide("TOKEN", value, text), expected);
+        }
+    }
+
+    #[test]
+    fn the_password_of_a_url_is_hidden_whatever_its_variable_is_called() {
+        for (url, password) in [
+            ("postgres://shop:made-up!@db.invalid/shop?user=a@b", "made-up!"),
+            ("redis://:made%2Fup%21@a.invalid", "made/up!"),
+            ("redis://:made%2Fup%21@a.invalid", "made%2Fup%21"),
+            ("amqp://me:ma/de@up!@a.invalid:5672/", "ma/de@up!"),
+            ("redis://a.invalid:1,redis://:made-up!@b.invalid:2", "made-up!"),
+            ("jdbc:postgresql://db.invalid/shop?user=shop&password=made-up!", "made-up!"),
+        ] {
+            assert_eq!(hide("DATABASE_URL", url, &format!("a {password} b")), "a *** b", "{url}");
+        }
+        for url in [
+            "postgres://postgres:postgres@localhost/shop?sslmode=verify-full",
+            "https://registry.invalid:8443/packages/@scope/name",
+            "https://registry.invalid/a:packages/@scope",
+            "ssh://git@forge.invalid:2222/shop/shop.git",
+        ] {
+            assert_eq!(hide("DATABASE_URL", url, url), url);
         }
     }
 
