@@ -12,7 +12,7 @@ inputs:
   args:
     description: Arguments of `redlatch-harness live`, by default `--smoke`, or of `redlatch-harness rehearse`, where `--smoke` tests your code for a lost and an unavailable lock. Quotes group words, but nothing is expanded, and a backslash is an ordinary character
   extra-args:
-    description: Further arguments, for example `--nodes 1`. Unlike `args`, they keep the defaults
+    description: Further arguments, for example `--nodes 1`, or `--quote-output` to put the end of your command's output into the uploaded files. Unlike `args`, they keep the defaults
 runs:
   using: composite
   steps:

@@ -1,4 +1,5 @@
-//! The closing lines of a report: each distinct finding once, the worst first.
+//! The closing lines of a report: each distinct finding once. Failures come before warnings, and
+//! causes before their symptoms.
 //!
 //! One bug usually shows in many runs, so findings of the same `Kind` share a line. The description
 //! (*story*) of the first such finding follows as an example:
@@ -10,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::baseline::Failure;
 use crate::live::adapter::Ability;
 use crate::live::finding::{Cause, Finding, Problem, Skipped};
 use crate::live::run::{Rigor, Run};
@@ -28,6 +30,8 @@ pub(crate) struct Findings {
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) kind: Kind,
+    /// What a baseline calls the finding. `None` if the entry has only a title.
+    pub(crate) failure: Option<Failure>,
     story: Option<String>,
 }
 
@@ -35,6 +39,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Kind {
     pub(crate) severity: Severity,
+    is_symptom: bool,
     /// The position of `title` among the judge's headlines, which are sorted by severity.
     rank: usize,
     /// The finding's headline, or a sentence about a known limitation or a skipped check.
@@ -67,7 +72,7 @@ struct Occurrences {
 
 impl Findings {
     /// Records that a finding occurred in `scenario`. Only the first story of each kind is kept.
-    pub(crate) fn add(&mut self, scenario: &str, Entry { kind, story }: Entry) {
+    pub(crate) fn add(&mut self, scenario: &str, Entry { kind, story, .. }: Entry) {
         let seen =
             self.by_kind.entry(kind).or_insert(Occurrences { story, scenarios: BTreeSet::new() });
         seen.scenarios.insert(scenario.to_owned());
@@ -87,7 +92,8 @@ impl Entry {
     /// Creates an entry that has only a title, and no story.
     pub(crate) fn new(severity: Severity, title: &str) -> Self {
         let rank = Problem::rank_of(title);
-        Self { kind: Kind { severity, rank, title: title.to_owned(), cause: None }, story: None }
+        let kind = Kind { severity, is_symptom: true, rank, title: title.to_owned(), cause: None };
+        Self { kind, failure: None, story: None }
     }
 
     /// Returns the findings of a run, and the checks that it could not make.
@@ -122,6 +128,8 @@ impl Entry {
 
         let mut entry = Self::new(severity, found.problem.headline());
         entry.kind.cause.clone_from(&found.cause);
+        entry.kind.is_symptom = found.is_symptom();
+        entry.failure = Some(Failure::of(found));
         entry.story = Some(story);
         entry
     }
@@ -186,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_distinct_finding_has_one_line_and_the_worst_is_first() {
+    fn each_distinct_finding_has_one_line_and_causes_come_before_symptoms() {
         use Problem::{Hang, LossLate, TwoHolders, UnsafeCommand};
         use Severity::{Failure, Warning};
 
@@ -209,9 +217,9 @@ mod tests {
         }
 
         let expected = [
-            ("failure   two holders, in: calm", "both"),
             ("failure   unsafe command, in: calm", "c0 sent DEL"),
             ("failure   unsafe command, in: calm", "c1 sent PEXPIRE"),
+            ("failure   two holders, in: calm", "both"),
             ("failure   hangs, in: node-hung, two-hung", "c0 hung"),
             ("warning   late loss report, in: calm", "`scripted one`"),
             ("warning   late loss report, in: calm", "`scripted two`"),

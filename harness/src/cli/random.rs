@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 
+use super::baseline::{Failure, list_names};
 use super::runs::{FinishedRun, Reporter, Runner};
 use super::{Error, Verdict};
 use crate::live::count;
@@ -78,7 +79,7 @@ impl Search {
     ) -> Result<FinishedRun, Error> {
         let failures = failed.failures.clone();
         let faults = count(failed.plan.faults.len(), "fault");
-        reporter.say(&format!("shrinking a plan of {faults}: {}", failures.join(", ")));
+        reporter.say(&format!("shrinking a plan of {faults}: {}", list_names(&failures)));
 
         let deadline = self.deadline.unwrap_or_else(|| Instant::now() + MAX_SHRINKING);
         let mut has_candidate = tree.simplify();
@@ -116,7 +117,7 @@ impl Search {
 fn reproduce(
     runner: &dyn Runner,
     plan: Plan,
-    failures: &[&str],
+    failures: &[Failure],
 ) -> Result<Option<FinishedRun>, Error> {
     let mut reproduced = None;
     runner.run_plans(vec![plan; RUNS_PER_CANDIDATE], &mut |run| {

@@ -14,7 +14,7 @@ use redlatch_core::internal::settings::WAIT as DEFAULT_WAIT;
 use redlatch_simulator::internal::{CaseResult, parse_seed};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::baseline::{COMMAND_FAILS, COMMAND_HANGS, TWO_HOLDERS};
+use super::baseline::{COMMAND_FAILS, COMMAND_HANGS, Failure, TWO_HOLDERS};
 use super::findings::{Entry, Severity};
 use super::nodes::Nodes;
 use super::runs::{Artefacts, FinishedRun, LeftOut, OnFinish, Reporter, Reports, Runner, Schedule};
@@ -332,11 +332,12 @@ impl<'a> CommandRunner<'a> {
 
         let exit = self.describe_exit(&rehearsed);
         let replay = self.replay_command(&plan);
-        let failures = failures(&rehearsed);
+        let failures = failures(&rehearsed).into_iter().map(Failure::named).collect();
         let result = judge(&plan, &rehearsed, &exit, &replay);
         let description = Description::new(&plan, &rehearsed, &result, &exit);
 
-        let caption = description.timeline_caption(&plan.scenario, &rehearsed.output);
+        let output = if self.args.reports.quote_output { rehearsed.output.as_str() } else { "" };
+        let caption = description.timeline_caption(&plan.scenario, output);
         let artefacts = Artefacts {
             folder: format!("rehearse-{}-{:#x}", plan.scenario, plan.seed),
             // `proven` normally says what a passing run has proved. Put the caption there even if

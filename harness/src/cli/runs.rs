@@ -7,16 +7,18 @@ mod excerpt;
 mod reporter;
 mod summary;
 
+use std::borrow::Cow;
 use std::path::PathBuf;
 
 use redlatch_simulator::internal::CaseResult;
 
 use self::excerpt::gist;
 use super::artefacts::OutputPaths;
-use super::baseline::{Baseline, UNKNOWN};
+use super::baseline::{Baseline, Failure, UNKNOWN, list_names};
 use super::findings::{Entry, Severity};
 use super::{Error, Verdict, read};
 use crate::live::plan::Plan;
+use crate::live::quotes;
 use crate::report::Case;
 
 pub(crate) use self::reporter::Reporter;
@@ -85,6 +87,9 @@ pub(crate) struct Reports {
     /// Appends the verdicts, and the details of failures, to this file in Markdown
     #[arg(long, value_name = "FILE")]
     summary: Option<PathBuf>,
+    /// Also quotes your command's output in timelines and JUnit reports; it may contain secrets
+    #[arg(long)]
+    pub(crate) quote_output: bool,
     /// Also writes the timelines of runs that passed
     #[arg(long)]
     pub(crate) pictures: bool,
@@ -96,6 +101,14 @@ impl Reports {
     /// Returns how many times each scenario runs: `rounds`, unless a baseline is being written.
     pub(crate) fn rounds(&self, rounds: u64) -> u64 {
         if self.write_baseline.is_some() { BASELINE_ROUNDS } else { rounds }
+    }
+
+    /// Returns `run` as its timeline and the JUnit reports may show it.
+    ///
+    /// A CI service masks secrets in its log and in a job's summary, but not in the files that the
+    /// job uploads. The harness cannot recognize every secret, so those files quote no output.
+    fn for_upload<'a>(&self, run: &'a FinishedRun) -> Cow<'a, FinishedRun> {
+        if self.quote_output { Cow::Borrowed(run) } else { Cow::Owned(run.without_output()) }
     }
 
     /// Reads the baseline to compare with or to update. It is empty if there is neither.
@@ -123,11 +136,11 @@ impl Reports {
 pub(crate) struct FinishedRun {
     pub(crate) plan: Plan,
     pub(crate) result: CaseResult,
-    /// The names of the failures that fail the command. A failure is removed from this list if the
-    /// baseline accepts it, or if it does not repeat.
-    pub(crate) failures: Vec<&'static str>,
-    /// The name and the story of each kind of violation. Only `live` has them.
-    pub(crate) stories: Vec<(&'static str, String)>,
+    /// The failures that fail the command. A failure is removed from this list if the baseline
+    /// accepts it, or if it does not repeat.
+    pub(crate) failures: Vec<Failure>,
+    /// The story of each kind of violation. Only `live` has them.
+    pub(crate) stories: Vec<(Failure, String)>,
     /// The failures, warnings and skipped checks to list at the end of the report.
     pub(crate) findings: Vec<Entry>,
     /// Activity counts for the run's first line of output, such as "12 grants, 3 extensions".
@@ -180,13 +193,17 @@ impl FinishedRun {
         }
     }
 
-    /// Returns the names to look up in the baseline: the failures, or `unknown` if inconclusive.
+    /// Returns what to look up in the baseline: the failures, or `unknown` if inconclusive.
     ///
     /// If the run's setup was broken, the result omits `unknown`. A baseline that accepts
     /// inconclusive runs therefore cannot hide a broken setup.
-    fn baseline_names(&self) -> Vec<&'static str> {
+    fn baseline_failures(&self) -> Vec<Failure> {
         let is_unknown = matches!(self.result, CaseResult::Unknown { .. });
-        if is_unknown && !self.has_broken_setup { vec![UNKNOWN] } else { self.failures.clone() }
+        if is_unknown && !self.has_broken_setup {
+            vec![Failure::named(UNKNOWN)]
+        } else {
+            self.failures.clone()
+        }
     }
 
     /// Returns `true` if the run was skipped because nothing in it could be judged.
@@ -199,10 +216,9 @@ impl FinishedRun {
     /// it, or if it did not repeat.
     fn findings_to_report(&self) -> Vec<Entry> {
         let mut entries = self.findings.clone();
-        for Entry { kind, .. } in &mut entries {
-            // A failure has been excused if it is no longer in `failures`. The names in that list
-            // equal the titles of the findings.
-            let still_counts = self.failures.contains(&kind.title.as_str());
+        for Entry { kind, failure, .. } in &mut entries {
+            // A failure has been excused if it is no longer in `failures`.
+            let still_counts = failure.as_ref().is_some_and(|it| self.failures.contains(it));
             if kind.severity == Severity::Failure && !still_counts {
                 kind.severity = Severity::Excused;
             }
@@ -211,7 +227,7 @@ impl FinishedRun {
         // Create entries from the names in `failures`, because `rehearse` produces no findings for
         // a failed run.
         if entries.is_empty() {
-            entries.extend(self.failures.iter().map(|name| Entry::new(Severity::Failure, name)));
+            entries.extend(self.failures.iter().map(|it| Entry::new(Severity::Failure, it.name)));
         }
         if Verdict::of(&self.result) == Verdict::Unknown {
             entries.push(Entry::new(Severity::Untested, "A run proved nothing"));
@@ -238,11 +254,26 @@ impl FinishedRun {
             CaseResult::Violated { story, .. } => {
                 // Prefer the story of a failure that is still in `failures`. The result's own
                 // `story` may describe a failure that the baseline accepts.
-                let unexcused = self.stories.iter().find(|(name, _)| self.failures.contains(name));
+                let unexcused = self.stories.iter().find(|(it, _)| self.failures.contains(it));
                 let story = unexcused.map_or(story, |(_, story)| story);
-                format!("{}: {story}", self.failures.join(", "))
+                format!("{}: {story}", list_names(&self.failures))
             }
         }
+    }
+
+    /// Returns a copy whose result and artefacts quote nothing that the user's command has written.
+    fn without_output(&self) -> Self {
+        let mut run = Self { output: String::new(), ..self.clone() };
+        match &mut run.result {
+            CaseResult::Violated { story: text, .. }
+            | CaseResult::Skipped { why: text }
+            | CaseResult::Unknown { why: text } => *text = quotes::remove(text),
+            CaseResult::Valid => {}
+        }
+        if let Some(Artefacts { case, .. }) = &mut run.artefacts {
+            quotes::remove_from_case(case);
+        }
+        run
     }
 
     /// Returns `result` for the JUnit report, with the end of the command's output appended.

@@ -21,6 +21,7 @@ use crate::live::campaign::{Job, campaign};
 use crate::live::command_line::Source;
 use crate::live::node::Ability;
 use crate::live::plan::Plan;
+use crate::live::quotes;
 use crate::live::run::{self, Rigor, Run, Setup};
 use crate::live::scale::Scale;
 use crate::live::scenario::{SCENARIOS, Scenario, Sizes};
@@ -446,7 +447,7 @@ impl<'a> Table<'a> {
         let mut failures = Vec::new();
         for found in run.failures(Rigor::Strict) {
             failures.push(found.problem.headline());
-            cell.add(found.problem.headline(), &found.story());
+            cell.add(found.problem.headline(), &quotes::remove(&found.story()));
         }
         match run.verdict(Rigor::Strict) {
             run::Verdict::Untested(why) => return self.record_untested(job, &why.to_string()),
@@ -459,7 +460,7 @@ impl<'a> Table<'a> {
 
         let remarks = collect_remarks(run, &failures);
         for (headline, description) in &remarks {
-            cell.add_remark(headline, description);
+            cell.add_remark(headline, &quotes::remove(description));
         }
         update_client_details(column, run);
         print_result(job, &summary(run, &failures));
@@ -525,7 +526,7 @@ fn update_client_details(column: &mut Column, run: &Run) {
 /// Records why a cell has no verdict, unless another run has given it one.
 fn mark_inconclusive(cell: &mut Cell, why: &str) {
     if cell.runs == 0 {
-        cell.unknown = Some(why.to_owned());
+        cell.unknown = Some(quotes::remove(why));
     }
 }
 

@@ -212,6 +212,13 @@ impl Finding {
         Self { blame: Blame::Warning, is_only_suspected: true, ..self }
     }
 
+    /// Returns `true` if the finding shows only an effect, and not the client's mistake itself.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_symptom(&self) -> bool {
+        // The wall clock is only the likely explanation of what the workload has shown.
+        matches!(self.cause, None | Some(Cause::WallClock)) && self.problem != Problem::Crash
+    }
+
     /// Describes the finding in one line, without its details.
     pub(crate) fn summary(&self) -> String {
         self.describe(&[]).lines().next().unwrap_or_default().to_owned()

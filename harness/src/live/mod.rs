@@ -28,6 +28,7 @@ pub(crate) mod pace;
 pub mod plan;
 pub mod process;
 pub mod proxy;
+pub(crate) mod quotes;
 #[cfg(feature = "proptest")]
 pub mod random;
 pub(crate) mod record;

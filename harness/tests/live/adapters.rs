@@ -166,7 +166,7 @@ const LOOP: &str = "for line in sys.stdin:";
 #[ignore = "needs the adapters of `just setup`"]
 fn prints_to_stdout_are_caught() {
     let mistake = (LOOP, "print('connected to redis://me:secret@host')\nfor line in sys.stdin:");
-    assert_caught("start", "`connected to redis://***@host`", &[mistake]);
+    assert_caught("start", "“connected to redis://***@host”", &[mistake]);
 }
 
 #[test]

@@ -118,7 +118,7 @@ fn a_client_that_is_wrong_is_told_with_a_picture_and_a_command_that_does_it_agai
     let junit = fs::read_to_string(folder.path().join("out/live.xml")).expect("a report");
     assert!(junit.contains("<failure message=\"I"), "{junit}");
     assert!(junit.contains("<testcase name=\"calm\""), "{junit}");
-    assert!(text.contains("'s stderr at ") && text.contains(" ms: \"lie "), "{text}");
+    assert!(text.contains("'s stderr at ") && text.contains(" ms: “lie "), "{text}");
     assert!(text.contains("--rule taken") && text.contains("--rule wait"), "{text}");
     assert!(text.contains("\n\nfailure   two holders, in: calm\n"), "{text}");
     assert_eq!(text.matches("No node had the lock's key").count(), 1, "{text}");
@@ -134,6 +134,49 @@ fn a_client_that_is_wrong_is_told_with_a_picture_and_a_command_that_does_it_agai
     // The same plan passes with a correct client.
     let plan = format!("{artefacts}/plan.json");
     assert_status(&harness(folder.path(), &["live", "--simulated", "--plan", &plan]), 0);
+}
+
+#[test]
+fn files_for_upload_quote_the_command_only_on_request() {
+    const WORDS: &str = "from-a-dot-env-file";
+    let refusal = r#"{\"id\":$id,\"ok\":false,\"kind\":\"other\",\"error\":\"$words\"}"#;
+    let granted = r#"{\"id\":$id,\"ok\":true,\"handle\":\"h$n\",\"valid_ms\":400}"#;
+    let cases = [
+        ("rehearse", "redis-cli -u $REDLATCH_NODES ping; echo $words; false".to_owned()),
+        ("live", "echo $words >&2; false".to_owned()),
+        ("live", "read -r _; echo $words; read -r _".to_owned()),
+        ("live", r#"read -r _; echo "{\"kind\":\"$words\"}"; read -r _"#.to_owned()),
+        ("live", LIAR.replace("lie ", "$words ")),
+        ("live", LIAR.replace(granted, refusal)),
+    ];
+
+    let check = |subcommand: &str, script: &str, is_requested: bool| {
+        let folder = TempDir::new().expect("a folder");
+        fs::write(folder.path().join("script"), format!("words={WORDS}\n{script}"))
+            .expect("a file");
+        let mut args = vec![subcommand, "--nodes=1", "--scenario=calm", "--summary=sum"];
+        args.extend(["--out=upload", "--junit=upload/junit.xml"]);
+        args.extend(is_requested.then_some("--quote-output"));
+        args.extend(["--", "sh", "script"]);
+        let text = text(&harness(folder.path(), &args));
+
+        let summary = fs::read_to_string(folder.path().join("sum")).expect("a summary");
+        assert!(text.contains(WORDS) && summary.contains(WORDS), "{script}\n{text}\n{summary}");
+        let uploaded = read_all(&folder.path().join("upload"));
+        assert_eq!(uploaded.contains(WORDS), is_requested, "{script}\n{text}");
+    };
+    for (subcommand, script) in &cases {
+        std::thread::scope(|scope| {
+            scope.spawn(|| check(subcommand, script, true));
+            check(subcommand, script, false);
+        });
+    }
+}
+
+/// Returns the text of all files below `path`.
+fn read_all(path: &Path) -> String {
+    let Ok(entries) = fs::read_dir(path) else { return fs::read_to_string(path).expect("a file") };
+    entries.map(|entry| read_all(&entry.expect("an entry").path())).collect()
 }
 
 #[test]
@@ -264,7 +307,7 @@ fn a_baseline_accepts_the_failures_that_it_lists_and_no_others() {
     let path = folder.path().join("ci/known.txt");
     live(&["--write-baseline", "ci/known.txt"], 0);
     let written = fs::read_to_string(&path).expect("a baseline");
-    assert!(written.contains("calm: two holders  # in "), "{written}");
+    assert!(written.contains("calm: two holders (rule taken)  # in "), "{written}");
 
     let edited = format!("\u{feff}{written}\nCalm : hangs # fixed?\n").replace('\n', "\r\n");
     fs::write(&path, edited).expect("a file");
@@ -273,6 +316,10 @@ fn a_baseline_accepts_the_failures_that_it_lists_and_no_others() {
     assert!(text.contains("\nexcused   two holders") && !text.contains("\nfailure "), "{text}");
     let summary = fs::read_to_string(folder.path().join("summary.md")).expect("a summary");
     assert!(summary.contains("| calm | skipped | accepted by the baseline: "), "{summary}");
+
+    fs::write(&path, written.replace("(rule taken)", "(rule other)")).expect("a file");
+    let text = live(&["--baseline", "ci/known.txt"], 1);
+    assert!(text.contains("does not have `calm: two holders (rule taken)`"), "{text}");
 
     fs::write(&path, "flush: two holders\n").expect("a file");
     let text = live(&["--baseline", "ci/known.txt", "--summary", "failed.md"], 1);

@@ -12,7 +12,7 @@ use redlatch_simulator::internal::{CaseResult, Files, Outcome as TestCase, Suite
 
 use super::summary::Summary;
 use super::{Artefacts, FinishedRun, LeftOut, NOT_STARTED, Reports, Runner, not_started};
-use crate::cli::baseline::{Accepted, Baseline, TWO_HOLDERS, Tally};
+use crate::cli::baseline::{Accepted, Baseline, TWO_HOLDERS, Tally, list_names, list_with_causes};
 use crate::cli::{Error, Verdict, artefacts, check_writable, progress, write};
 use crate::live::count;
 use crate::live::plan::Plan;
@@ -145,8 +145,10 @@ impl<'a> Reporter<'a> {
     pub(crate) fn report(&mut self, run: &FinishedRun) {
         self.console.print_run(run);
         self.summary.add_run(run);
-        let files = self.write_artefacts(run);
-        self.results.add_finished(run, files.as_ref());
+
+        let run = self.flags.for_upload(run);
+        let files = self.write_artefacts(&run);
+        self.results.add_finished(&run, files.as_ref());
 
         self.console.bar.inc(1);
         self.defer_error(self.write_interim_junit());
@@ -171,7 +173,7 @@ impl<'a> Reporter<'a> {
         if run.has_broken_setup {
             self.results.has_broken_setup = true;
         } else if !run.is_untested() {
-            self.tally.add(&run.plan.scenario, &run.baseline_names());
+            self.tally.add(&run.plan.scenario, &run.baseline_failures());
         }
     }
 
@@ -179,7 +181,7 @@ impl<'a> Reporter<'a> {
     /// report. The entry stays until reruns have shown whether the failure repeats.
     fn report_unconfirmed(&mut self, run: &FinishedRun) {
         self.console.print_unconfirmed(run);
-        self.results.add_unconfirmed(run);
+        self.results.add_unconfirmed(&self.flags.for_upload(run));
         self.defer_error(self.write_interim_junit());
     }
 
@@ -478,21 +480,21 @@ impl Results {
 
 /// Removes the failures that the baseline accepts. If it accepts all, the run counts as skipped.
 fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun) -> FinishedRun {
-    let names = run.baseline_names();
-    if names.is_empty() {
+    let failures = run.baseline_failures();
+    if failures.is_empty() {
         return run;
     }
 
     let scenario = run.plan.scenario.clone();
-    if names.iter().all(|name| baseline.accepts(&scenario, name)) {
-        return run.excused(format!("accepted by the baseline: {}", names.join(", ")));
+    if failures.iter().all(|failure| baseline.accepts(&scenario, failure)) {
+        return run.excused(format!("accepted by the baseline: {}", list_names(&failures)));
     }
 
-    run.failures.retain(|name| !baseline.accepts(&scenario, name));
-    // Tell the user which entries the baseline lacks. Call `baseline_names` again for that, because
-    // `names` still includes the accepted failures.
+    run.failures.retain(|failure| !baseline.accepts(&scenario, failure));
+    // Tell the user which entries the baseline lacks. Call `baseline_failures` again for that,
+    // because `failures` still includes the accepted failures.
     let missing_entries: Vec<_> =
-        run.baseline_names().iter().map(|name| format!("`{scenario}: {name}`")).collect();
+        run.baseline_failures().iter().map(|failure| format!("`{scenario}: {failure}`")).collect();
     run.lines.push(format!("the baseline does not have {}", missing_entries.join(", ")));
     run
 }
@@ -503,10 +505,10 @@ fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun) -> Finish
 /// therefore fails the command only if reruns with other seeds fail too, which *confirms* it. A
 /// *critical* failure, such as two holders, needs no confirmation.
 ///
-/// An inconclusive run is treated like a failure named `unknown`. A run's `baseline_names` include
-/// that name, whereas its `failures` do not.
+/// An inconclusive run is treated like a failure named `unknown`. A run's `baseline_failures`
+/// include that name, whereas its `failures` do not.
 fn needs_confirmation(baseline: &Baseline, run: &FinishedRun) -> bool {
-    let has_new_failure = !run.baseline_names().is_empty();
+    let has_new_failure = !run.baseline_failures().is_empty();
     has_new_failure && !has_critical_failure(baseline, run)
 }
 
@@ -539,13 +541,13 @@ fn confirm(
 
     // At least one rerun has passed, so report the original run as skipped instead of failed.
     let original = runs.swap_remove(ORIGINAL);
-    let names = original.baseline_names().join(", ");
+    let names = list_with_causes(&original.baseline_failures());
     let why = format!("not in the baseline, but it did not happen three times in a row: {names}");
     Ok(original.excused(why))
 }
 
 fn has_critical_failure(baseline: &Baseline, run: &FinishedRun) -> bool {
-    run.failures.iter().any(|failure| baseline.is_critical(failure))
+    run.failures.iter().any(|failure| baseline.is_critical(failure.name))
 }
 
 struct Console {
@@ -589,7 +591,7 @@ impl Console {
     /// confirmed by reruns.
     fn print_unconfirmed(&self, run: &FinishedRun) {
         let scenario = &run.plan.scenario;
-        let names = run.baseline_names().join(", ");
+        let names = list_with_causes(&run.baseline_failures());
         self.say(&format!("{:<8}{scenario:<21} {names}; it is tried again at the end", "new"));
     }
 }

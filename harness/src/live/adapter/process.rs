@@ -21,6 +21,7 @@ use super::protocol::{
 use super::redact::redact;
 use crate::live::node::clock::forget_shared_memory;
 use crate::live::process::Process;
+use crate::live::quotes;
 use crate::live::text::shorten;
 
 /// How long to wait for stderr to close once a process has ended. The wait is limited because a
@@ -108,7 +109,7 @@ pub enum AdapterError {
         errors: String,
     },
     /// The process wrote a line that violates the protocol.
-    #[error("{flaw}; the line was `{line}`")]
+    #[error("{flaw}; the line was {}", quotes::quote(line))]
     Nonsense {
         /// The line, without secrets.
         line: String,
@@ -130,7 +131,7 @@ fn describe_exit(status: Option<ExitStatus>) -> String {
 fn describe_stderr(errors: &str) -> String {
     match errors.trim() {
         "" => "; it wrote nothing to stderr".to_owned(),
-        errors => format!("; at the end of its stderr:\n{errors}"),
+        errors => format!("{}\n{errors}", quotes::STDERR_FOLLOWS),
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::redact::redact;
+use crate::live::quotes::quote;
 use crate::live::secrets::hide_secrets;
 
 /// The version of the protocol that this harness speaks.
@@ -142,7 +143,7 @@ pub struct Grant {
 pub struct Failure {
     /// The kind of the error.
     pub kind: FailureKind,
-    /// The reason in the client's own words, without secrets.
+    /// The reason in the client's own words, in quotation marks and without secrets.
     pub text: String,
 }
 
@@ -295,7 +296,7 @@ impl Line {
         }
         // Redact the error, because serde's errors quote the rejected value.
         let fields: Fields =
-            serde_json::from_str(line).map_err(|error| redact(&error.to_string()))?;
+            serde_json::from_str(line).map_err(|error| quote(&redact(&error.to_string())))?;
 
         if let Some(event) = &fields.event {
             return match (event.as_str(), &fields) {
@@ -326,7 +327,7 @@ impl Fields {
         let kind = self.kind.ok_or(
             "a reply with `ok` false has `kind`: contended, unavailable, lost, timeout or other",
         )?;
-        Ok(Failure { kind, text: redact(&text) })
+        Ok(Failure { kind, text: quote(&redact(&text)) })
     }
 
     fn limits(&self) -> Result<Limits, Flaw> {
@@ -424,6 +425,6 @@ mod tests {
         let Ok(Line::Reply { body: Body::Failed(failure), .. }) = Line::parse(line) else {
             panic!("a failure");
         };
-        assert_eq!(failure.to_string(), "redis://***@h down (other)");
+        assert_eq!(failure.to_string(), "“redis://***@h down” (other)");
     }
 }

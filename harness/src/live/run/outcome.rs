@@ -9,6 +9,7 @@ use crate::live::adapter::Hello;
 use crate::live::finding::{Blame, Finding, Skipped};
 use crate::live::judge::Counts;
 use crate::live::plan::Plan;
+use crate::live::quotes;
 use crate::live::record::nanos;
 use crate::live::scale::Scale;
 use crate::report::{Case, Shape};
@@ -185,8 +186,16 @@ impl Run {
     }
 
     /// Builds the report, which illustrates one finding. `replay` is the command that repeats it.
+    ///
+    /// The report does not quote the client's errors or its stderr, which may contain secrets.
     #[must_use]
     pub fn case(&self, replay: String) -> Case {
+        let mut case = self.case_with_quotes(replay);
+        quotes::remove_from_case(&mut case);
+        case
+    }
+
+    pub(crate) fn case_with_quotes(&self, replay: String) -> Case {
         let main = main_finding(self.violations()).or_else(|| main_finding(self.warnings()));
         // End the timeline one ttl after the finding. Later events do not help to explain it.
         let timeline_end = main.map(|found| found.at + self.scale.plan(&self.plan).ttl());

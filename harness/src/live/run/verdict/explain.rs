@@ -10,6 +10,7 @@ use crate::check::Invariant;
 use crate::live::finding::{Blame, Cause, Finding, Problem};
 use crate::live::judge::PIPE;
 use crate::live::plan::Plan;
+use crate::live::quotes::quote;
 use crate::live::record::{Hold, Record};
 use crate::live::scenario::{Breaks, Scenario};
 use crate::live::text::shorten;
@@ -118,7 +119,7 @@ fn quote_error(finding: &Finding, outputs: &[Output]) -> Option<String> {
             let operation = call.operation.name();
             let millis = call.at.as_millis();
             let text = &call.failure.text;
-            return Some(format!("c{client}'s {operation} failed at {millis} ms: \"{text}\""));
+            return Some(format!("c{client}'s {operation} failed at {millis} ms: {text}"));
         }
     }
     None
@@ -143,8 +144,8 @@ fn quote_stderr(finding: &Finding, record: &Record, outputs: &[Output]) -> Optio
             };
             if is_relevant && !line.is_empty() {
                 let millis = at.as_millis();
-                let line = shorten(line, MAX_QUOTED);
-                return Some(format!("c{client}'s stderr at {millis} ms: \"{line}\""));
+                let line = quote(&shorten(line, MAX_QUOTED));
+                return Some(format!("c{client}'s stderr at {millis} ms: {line}"));
             }
         }
     }
