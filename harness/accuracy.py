@@ -103,6 +103,24 @@ JOIN_SET = """node.eval(
             "redis.call('ZADD', KEYS[1], ARGV[3], ARGV[1]) "
             "return redis.call('PEXPIRE', KEYS[1], ARGV[2])",
             1, resource, token, ttl_ms, time.time() * 1000)"""
+REENTER = """if node.eval(
+            "if (redis.call('GET', KEYS[1]) or ARGV[1]) ~= ARGV[1] then return 0 end "
+            "return redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])",
+            1, resource, token, ttl_ms)"""
+AWAIT_OWN = """    while resource in dict(locks.values()):
+        time.sleep(1)
+    while True:"""
+WRAP_AROUND = """valid_ms = int(valid_ms) % 2**64
+            if valid_ms <= 0:
+                raise Failure("timeout","""
+ACQUIRE_AGAIN = """if "ttl_ms" in request:
+        is_extended = node.eval(RELEASE, 1, *lock) and node.set(*lock, nx=True, px=request["ttl_ms"])
+        left = request["ttl_ms"] if is_extended else 0
+    else:
+        left = node.eval(script, 1, *lock)"""
+CLEAN_UP = """node.eval(RELEASE, 1, *lock)
+        print(json.dumps({"event": "lost", "handle": request["handle"]}), flush=True)
+        raise Failure("lost", "it is over")"""
 THREADS = ("import time", "import threading, time")
 # Clients of one server are edits of the adapter of the docs.
 EDITS = {
@@ -167,6 +185,23 @@ EDITS = {
     "gives-up": [("\n        if node.set(", GIVE_UP)],
     "in-seconds": [("'PX', ARGV[2]", "'EX', ARGV[2]")],
     "from-reply": [('"valid_ms": valid_ms}\n        if', '"valid_ms": ttl_ms}\n        if')],
+    "one-token": [
+        ("uuid.uuid4().hex", "TOKEN"),
+        ("count = 0", "count, TOKEN = 0, uuid.uuid4().hex"),
+    ],
+    "reenters": [("if node.set(resource, token, nx=True, px=ttl_ms)", REENTER)],
+    "says-reentrant": [('"caps"', '"reentrant": True, "caps"')],
+    "awaits-own": [("    while True:", AWAIT_OWN)],
+    "connects-slowly": [
+        ("if node.set(", "if time.sleep(0 if count else ttl_ms / 900) or node.set(")
+    ],
+    "wraps-around": [('if valid_ms <= 0:\n                raise Failure("timeout",', WRAP_AROUND)],
+    "whole-ttl-once": [(": valid_ms}", ": ttl_ms if count == 1 else valid_ms}")],
+    "acquires-again": [
+        ('left = node.eval(script, 1, *lock, request.get("ttl_ms", 0))', ACQUIRE_AGAIN)
+    ],
+    "cleans-up": [('raise Failure("lost", "it is over")', CLEAN_UP)],
+    "names-key": [('{"handle": handle,', '{"handle": handle, "key": resource,')],
     "cannot-release": [("if not node.eval(RELEASE", "if node.eval(RELEASE")],
 }
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
@@ -181,6 +216,7 @@ SURE = ("sent", "crashes", "--rule")
 # Stands for the plans of the guide in place of scenarios.
 RANDOM = "--random 5"
 OUTLIVES = ("key outlives ttl",)
+EXCEEDS = ("exceeds the ttl",)
 WALL_CLOCK = ("trusts its wall clock",)
 # No flag of the harness: it is stopped for a tenth of each second, and may not blame that.
 STALLS = "--stalls"
@@ -263,6 +299,12 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("one-server from-reply", LONG_TTL, UNSAFE, "as validity-from-reply"),
     ("one-server cannot-release", "calm", ("release deletes the lock",), "as no-cleanup"),
     ("stale-reply", "calm", ("took its late reply",), "redis/redis-py#2624"),
+    ("one-server one-token reenters", "calm", ("--rule own-held",), "felanios/murlock#33"),
+    ("one-server connects-slowly wraps-around", "client-killed", EXCEEDS, "hexcowboy/rslock#9"),
+    ("in-extension endless-validity", "node-down", EXCEEDS, "as wraps-around"),
+    ("one-server extends acquires-again", "calm", ("set it again",), "kent8192/reinhardt-web#1476"),
+    ("one-server extends in-seconds hashed-key names-key", "calm", OUTLIVES, "as ttl-in-seconds"),
+    ("one-server watches no-watch hashed-key names-key", "calm", ("sent UNLINK",), "as above"),
 ]
 # The same for bugs that are only warnings, because a correct client can look the same.
 WARNINGS: list[tuple[str, str, tuple[str, ...], str]] = [
@@ -294,6 +336,11 @@ TWINS = [
     ("one-server extends", f"calm {STALLS}"),
     ("one-server extends", LONG_TTL),
     ("one-server waits-for-ever", "calm"),
+    ("one-server one-token reenters says-reentrant", "calm"),
+    ("one-server awaits-own", "calm"),
+    ("one-server whole-ttl-once", "client-killed"),
+    ("one-server extends cleans-up", "calm,node-hung"),
+    ("one-server extends renews hashed-key names-key", "calm,client-paused,reply-lost"),
 ]
 
 
@@ -436,7 +483,7 @@ def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
     with ThreadPoolExecutor(BUSY_JOBS if is_sample else 1) as pool:
         ended = pool.map(lambda run: live(*run), runs)
         for (style, *_), (more, lines) in zip(runs, ended, strict=True):
-            doubts = [words for words, allowed in DOUBTS.items() if style != allowed]
+            doubts = [words for words, allowed in DOUBTS.items() if allowed not in style.split()]
             warnings = [line for line in lines["warning"] if any(it in line for it in doubts)]
             verdicts += more
             warned += len(warnings)

@@ -16,7 +16,8 @@ const write = (line) => process.stdout.write(`${JSON.stringify(line)}\n`);
  * to { lock, valid_ms, fence }, release(lock), and, where `caps` has them, extend(lock, ttl_ms) and
  * check(lock) that resolve to { lock, valid_ms }. `lost` is to be called when the lock is lost.
  * A library that renews locks also has acquire_renewed, with the arguments of acquire.
- * `limits` are `one_server` and `ttl_step_ms`.
+ * One that hashes its names also has key_of(lock), which returns the Redis key.
+ * `limits` are `one_server`, `ttl_step_ms` and `reentrant`.
  */
 function serve({ name, caps, start, key = "{resource}", ...limits }) {
     const locks = new Map();
@@ -37,7 +38,7 @@ function serve({ name, caps, start, key = "{resource}", ...limits }) {
             const lost = () => write({ event: "lost", handle });
             const { lock, valid_ms, fence } = await client[op](request.resource, request.ttl_ms, request.wait_ms, lost);
             locks.set(handle, lock);
-            return { handle, valid_ms: Math.max(0, valid_ms), fence };
+            return { handle, valid_ms: Math.max(0, valid_ms), fence, key: client.key_of?.(lock) };
         }
         if ((op === "extend" || op === "check") && caps.includes(op)) {
             const { lock, valid_ms } = await client[op](held(request.handle), request.ttl_ms);

@@ -32,7 +32,8 @@ def serve(name, caps, start, key="{resource}", **limits):
 
     acquire may return a fence as a third value. If `caps` has "lost_event", it gets a fourth argument, to be called when
     the lock is lost. A library that renews locks also has acquire_renewed, which always gets that argument.
-    `limits` are `one_server` and `ttl_step_ms`."""
+    A library that hashes its names also has key_of(lock) -> its Redis key.
+    `limits` are `one_server`, `ttl_step_ms` and `reentrant`."""
     client: Any = None
     locks: dict[str, Any] = {}
     count = 0
@@ -56,7 +57,8 @@ def serve(name, caps, start, key="{resource}", **limits):
                 args.append(lambda: write({"event": "lost", "handle": handle}))
             locks[handle], valid_ms, *more = getattr(client, op)(*args)
             fence = more[0] if more else None
-            return {"handle": handle, "valid_ms": max(0, valid_ms), "fence": fence}
+            named = client.key_of(locks[handle]) if hasattr(client, "key_of") else None
+            return {"handle": handle, "valid_ms": max(0, valid_ms), "fence": fence, "key": named}
         if op == "extend" and op in caps:
             return {"valid_ms": max(0, client.extend(held(request), request["ttl_ms"]))}
         if op == "check" and op in caps:

@@ -38,9 +38,11 @@ fn to_violation(result: RuleResult) -> Result<Option<String>, RunError> {
         Err(RuleError::Adapter(error)) => Err(error.into()),
         Err(RuleError::Nodes(error)) => Err(error.into()),
         Err(RuleError::Io(error)) => Err(error.into()),
-        Err(why @ (RuleError::Unsupported(_) | RuleError::NoKey(_))) => Err(RunError::Plan(
-            format!("c0 got no lock by the op `acquire_renewed`, on healthy nodes: {why}"),
-        )),
+        Err(why @ (RuleError::Unsupported(_) | RuleError::NoRenewal(_) | RuleError::NoKey(_))) => {
+            Err(RunError::Plan(format!(
+                "c0 got no lock by the op `acquire_renewed`, on healthy nodes: {why}"
+            )))
+        }
         Err(error) => Err(RunError::Plan(error.to_string())),
     }
 }

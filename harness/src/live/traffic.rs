@@ -11,6 +11,7 @@ mod claims;
 mod events;
 mod evidence;
 mod foreign;
+mod gaps;
 mod intervals;
 mod mistakes;
 mod owners;

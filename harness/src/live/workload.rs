@@ -11,7 +11,7 @@ mod hold;
 mod orders;
 mod output;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -68,7 +68,11 @@ impl Shared {
         hello: &Hello,
         resource_names: impl Iterator<Item = String>,
     ) -> Self {
-        let resources = resource_names.map(|name| NamedResource { name, state: Mutex::default() });
+        let resources = resource_names.map(|name| NamedResource {
+            name,
+            named_key: OnceLock::new(),
+            state: Mutex::default(),
+        });
 
         Self {
             plan: Arc::clone(plan),
@@ -82,12 +86,29 @@ impl Shared {
             outage_start: OutageStart::default(),
         }
     }
+
+    /// Returns the Redis key of each resource: the one that a grant has named, or else the one that
+    /// `hello` describes.
+    pub(super) fn keys(&self, hello: &Hello) -> Vec<String> {
+        let key_of = |resource: &NamedResource| {
+            resource.named_key.get().cloned().unwrap_or_else(|| hello.key_of(&resource.name))
+        };
+        self.resources.iter().map(key_of).collect()
+    }
+
+    /// Returns `true` if the client names its keys in its grants, but has not yet named all.
+    pub(super) fn is_learning_keys(&self) -> bool {
+        let named = self.resources.iter().filter(|it| it.named_key.get().is_some()).count();
+        0 < named && named < self.resources.len()
+    }
 }
 
 /// A resource that a lock protects, with the name of that lock.
 #[derive(Debug)]
 struct NamedResource {
     name: String,
+    /// The lock's Redis key, once a grant has named it.
+    named_key: OnceLock<String>,
     state: Mutex<Resource>,
 }
 

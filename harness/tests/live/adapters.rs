@@ -160,6 +160,12 @@ fn assert_marked((mark, code): (&str, i32), rule: &str, told: &str, mistakes: &[
     assert!(text[begin..].contains(told), "{told}: {text}");
 }
 
+/// Edits after which the example encodes its names, and names each key in its grant.
+pub(crate) const HASHED_KEY: [(&str, &str); 2] = [
+    ("= request[\"resource\"]", "= request[\"resource\"].encode().hex()"),
+    ("{\"handle\": handle,", "{\"handle\": handle, \"key\": resource,"),
+];
+
 const LOOP: &str = "for line in sys.stdin:";
 
 #[test]
@@ -323,6 +329,31 @@ fn one_token_for_all_locks_of_a_process_is_noted() {
     let mistake = ("uuid.uuid4().hex", "'the-only-token'");
     assert_marked(("note", 0), "own-next", "the late release deleted the next lock", &[mistake]);
     assert_marked(("ok", 0), "own-next", "", &[]);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_lock_that_one_process_gets_twice_is_noted_unless_it_is_declared_reentrant() {
+    let token = ("uuid.uuid4().hex", "'the-only-token'");
+    let reenters = ("if node.set(", "if node.get(resource) == token.encode() or node.set(");
+    assert_marked(("note", 0), "own-held", r#"init with "reentrant":true"#, &[token, reenters]);
+
+    let declares = ("\"caps\"", "\"reentrant\": True, \"caps\"");
+    assert_marked(("note", 0), "own-held", "declares", &[token, reenters, declares]);
+
+    let wait = "    while resource in dict(locks.values()): time.sleep(1)\n    while True:";
+    assert_marked(("ok", 0), "own-held", "", &[("    while True:", wait)]);
+    assert_marked(("ok", 0), "own-held", "", &[token]);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_hashed_key_is_judged_if_the_grant_names_it() {
+    for rule in ["key", "release", "refused", "stale", "own-next"] {
+        assert_marked(("ok", 0), rule, "", &HASHED_KEY);
+    }
+    let [hashes, names] = HASHED_KEY;
+    assert_caught("key", "longer than ttl_ms", &[hashes, names, ("px=ttl_ms", "px=2 * ttl_ms")]);
 }
 
 #[test]

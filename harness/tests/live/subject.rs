@@ -94,6 +94,38 @@ fn calm_warns_of_a_renewal_that_never_runs_and_is_silent_on_abilities_that_are_n
     assert!(!skipped.contains("`extend`"), "{skipped}");
 }
 
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn calm_judges_a_named_key_and_lists_only_what_the_adapter_offers() {
+    let skipped = |edits: &[(&str, &str)]| {
+        let run = subject(edits).check_scenario("calm", 1).expect("a correct client");
+        run.case(String::new()).proven.unwrap_or_default()
+    };
+    let [hashes, names] = crate::adapters::HASHED_KEY;
+
+    let text = skipped(&[hashes, names]);
+    assert!(!text.contains("lock's key") && !text.contains("Renewal"), "{text}");
+
+    let text = skipped(&[hashes]);
+    assert!(text.contains("No node had the lock's key"), "{text}");
+    assert!(!text.contains("extensions, ") && !text.contains("Renewal"), "{text}");
+
+    let broken =
+        r#"OPS = {"acquire_renewed": lambda it: dict(ok=False, kind="other", error="typo"), "#;
+    let text = skipped(&[("OPS = {", broken)]);
+    assert!(text.contains("Renewal in the background was skipped"), "{text}");
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_validity_above_the_ttl_fails_a_scenario_without_rules() {
+    let subject = subject(&[(": valid_ms}", ": ttl_ms + 1 if count == 1 else valid_ms}")]);
+    let Err(RunError::Violated(text)) = subject.check_scenario("client-killed", 1) else {
+        panic!("no failure")
+    };
+    assert!(text.contains("exceeds the ttl"), "{text}");
+}
+
 /// Renews a lock until its handle is gone, and reports each failure as a loss.
 const RENEWAL: &str = r#"
 import threading

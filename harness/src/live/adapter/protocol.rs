@@ -3,6 +3,7 @@
 //! This is the harness's side. It reads a reply in two steps:
 //! `Line::parse` checks the general form, and a method of `Fields` extracts what the request needs.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -54,13 +55,23 @@ pub struct Hello {
     pub key: String,
     /// The limits that the client declares.
     pub limits: Limits,
+    /// Whether a process may acquire a lock that it already holds.
+    pub is_reentrant: bool,
+    /// The keys that the client has named in its grants, by resource. They override `key`.
+    named_keys: HashMap<String, String>,
 }
 
 impl Hello {
     /// Creates a hello for a client that sends none. Its keys are the names of its resources.
     pub(in crate::live) fn new(name: &str, abilities: &[Ability]) -> Self {
-        let key = "{resource}".into();
-        Self { name: name.into(), abilities: abilities.into(), key, limits: Limits::default() }
+        Self {
+            name: name.into(),
+            abilities: abilities.into(),
+            key: "{resource}".into(),
+            limits: Limits::default(),
+            is_reentrant: false,
+            named_keys: HashMap::new(),
+        }
     }
 
     /// Returns whether the client declares `ability`.
@@ -68,9 +79,20 @@ impl Hello {
         self.abilities.contains(&ability)
     }
 
-    /// Returns the key of a resource's lock on each node.
+    /// Returns the key of a resource's lock on each node. Call it after the lock was granted,
+    /// because a client that hashes its names reveals the key only then.
     pub fn key_of(&self, resource: &str) -> String {
-        self.key.replace("{resource}", resource)
+        match self.named_keys.get(resource) {
+            Some(key) => key.clone(),
+            None => self.key.replace("{resource}", resource),
+        }
+    }
+
+    /// Remembers the key that a grant of `resource` names, if any.
+    pub(super) fn learn_key(&mut self, resource: &str, grant: &Grant) {
+        if let Some(key) = &grant.key {
+            self.named_keys.insert(resource.to_owned(), key.clone());
+        }
     }
 }
 
@@ -136,6 +158,8 @@ pub struct Grant {
     pub valid: Duration,
     /// The fencing token. `None` if the client reported none.
     pub fence: Option<u64>,
+    /// The lock's Redis key. `None` if the template in the reply to `init` applies.
+    pub key: Option<String>,
 }
 
 /// A client's error for a request.
@@ -276,6 +300,7 @@ pub(super) struct Fields {
     key: Option<String>,
     one_server: Option<bool>,
     ttl_step_ms: Option<u32>,
+    reentrant: Option<bool>,
     handle: Option<Handle>,
     valid_ms: Option<f64>,
     fence: Option<u64>,
@@ -350,14 +375,16 @@ impl Fields {
         if !key.contains("{resource}") {
             return Err("`key` has `{resource}` where the resource's name stands".into());
         }
-        Ok(Hello { name: hide_secrets(&name), abilities, key, limits })
+        let is_reentrant = self.reentrant == Some(true);
+        Ok(Hello { key, limits, is_reentrant, ..Hello::new(&hide_secrets(&name), &abilities) })
     }
 
     pub(super) fn grant(self) -> Result<Grant, Flaw> {
         let valid = self.valid()?;
         let handle = self.handle.filter(|handle| !handle.0.is_empty());
         let handle = handle.ok_or("the reply to acquire has `handle`, a name for this lock")?;
-        Ok(Grant { handle, valid, fence: self.fence })
+        let key = self.key.filter(|key| !key.is_empty());
+        Ok(Grant { handle, valid, fence: self.fence, key })
     }
 
     /// Returns the reported validity, capped at `VALID_MAX_MS`. The cap is needed because a library

@@ -35,6 +35,16 @@ pub trait Client: Sized {
         false
     }
 
+    /// Returns `true` if a process is meant to get a lock that it already holds.
+    fn is_reentrant() -> bool {
+        false
+    }
+
+    /// Returns the Redis key of a lock, if `KEY` cannot describe it, as with a hashed name.
+    fn key_of(_lock: &Self::Lock) -> Option<String> {
+        None
+    }
+
     /// Returns the granularity of the client's ttls, in milliseconds: 1000 for whole seconds.
     fn ttl_step_ms() -> u32 {
         1
@@ -254,8 +264,9 @@ impl<C: Client> Session<C> {
         let events = Events { handle: handle.clone(), wants_renewal };
 
         let granted = client.acquire(resource, ttl, wait, events).await?;
-        self.locks.insert(handle.clone(), granted.lock);
-        Ok(grant_reply(&handle, granted.valid, granted.fence))
+        let reply = grant_reply::<C>(&handle, &granted);
+        self.locks.insert(handle, granted.lock);
+        Ok(reply)
     }
 
     async fn extend(&mut self, handle: &str, ttl: Duration) -> Result<Value, Failure> {
@@ -300,23 +311,31 @@ fn write_reply(id: u64, outcome: Result<Value, Failure>) {
     write_line(&reply);
 }
 
-fn grant_reply(handle: &str, valid: Duration, fence: Option<u64>) -> Value {
-    let mut reply = json!({ "handle": handle, "valid_ms": to_ms(valid) });
-    if let Some(fence) = fence {
+fn grant_reply<C: Client>(handle: &str, granted: &Granted<C::Lock>) -> Value {
+    let mut reply = json!({ "handle": handle, "valid_ms": to_ms(granted.valid) });
+    if let Some(fence) = granted.fence {
         reply["fence"] = json!(fence);
+    }
+    if let Some(key) = C::key_of(&granted.lock) {
+        reply["key"] = json!(key);
     }
     reply
 }
 
 /// Returns the reply to `init`.
 fn hello<C: Client>() -> Value {
-    json!({
+    let mut reply = json!({
         "name": C::NAME,
         "caps": C::caps(),
         "key": C::KEY,
         "one_server": C::uses_one_server(),
         "ttl_step_ms": C::ttl_step_ms(),
-    })
+    });
+    // Omit the default, because a harness before 0.2 rejects this field.
+    if C::is_reentrant() {
+        reply["reentrant"] = json!(true);
+    }
+    reply
 }
 
 fn not_initialized() -> Failure {

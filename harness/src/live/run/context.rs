@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::skew::Skew;
 use crate::history::Event;
+use crate::live::adapter::Hello;
 use crate::live::finding::{Finding, Skipped};
 use crate::live::traffic::Keys;
 use crate::live::workload::Output;
@@ -56,10 +57,10 @@ impl Context {
     }
 
     /// Returns the checks that were left out.
-    pub(super) fn skipped_checks(&self) -> Vec<Skipped> {
+    pub(super) fn skipped_checks(&self, hello: &Hello) -> Vec<Skipped> {
         // Don't report missing keys after a failed warm-up: a client that got no lock cannot have
         // any keys.
-        let of_keys = self.keys.skipped().filter(|_| self.warm_up_error.is_none());
+        let of_keys = self.keys.skipped(hello).filter(|_| self.warm_up_error.is_none());
         of_keys.into_iter().chain(self.skipped_trials.iter().cloned()).collect()
     }
 

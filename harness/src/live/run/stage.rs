@@ -103,11 +103,23 @@ impl<'a> Stage<'a> {
         let (adapters, hello) = self.start_clients().await?;
         let unreached = find_unreached(&self.plan, &adapters);
         // Each client names its Redis keys in its own way, which its `Hello` describes.
-        let keys: Vec<String> = self.resource_names().map(|name| hello.key_of(&name)).collect();
+        let declared: Vec<String> = self.resource_names().map(|name| hello.key_of(&name)).collect();
 
-        let observers = self.start_observers(&keys, &hello)?;
+        let mut observers = self.start_observers(&declared, &hello)?;
         let running = self.start_workers(adapters, &hello);
-        let workload = self.run_phases(running, &keys).await?;
+        let warm_up = running.warm_up(self.scale.of(MAX_WARM_UP)).await;
+
+        // A client that hashes its names reveals its keys only in its grants. Their states during
+        // the warm-up then stay unknown.
+        let keys = running.shared.keys(&hello);
+        if keys != declared {
+            observers.watch = self.start_watch(&keys, &hello)?;
+        }
+
+        let workload = match warm_up {
+            Ok(()) => self.run_phases(running, &keys).await?,
+            Err(error) => self.finish_without_faults(running, error).await?,
+        };
         // Keep the observers running until the keys are gone, to record how long leftover keys
         // stay.
         self.wait_until_free(keys.clone()).await;
@@ -262,7 +274,7 @@ impl<'a> Stage<'a> {
         RunningWorkers { shared, orders, tasks }
     }
 
-    /// Runs the warm-up, the faults and the recovery. `keys` has the Redis key of each resource.
+    /// Runs the phases after the warm-up. `keys` has the Redis key of each resource.
     ///
     /// ```text
     /// | warm-up | before_ms | faults, for at least during_ms | after_ms | recovery |
@@ -275,10 +287,6 @@ impl<'a> Stage<'a> {
         running: RunningWorkers,
         keys: &[String],
     ) -> Result<FinishedWorkload, RunError> {
-        if let Err(error) = running.warm_up(self.scale.of(MAX_WARM_UP)).await {
-            return self.finish_without_faults(running, error).await;
-        }
-
         let context = self.fault_context(&running, keys);
         sleep(millis(self.plan.work.before_ms)).await;
         let fault_phase = self.run_fault_phase(&running.shared, &context).await?;
@@ -412,10 +420,7 @@ impl<'a> Stage<'a> {
 
     /// Starts polling `keys` on all nodes, and watching for stalls.
     fn start_observers(&self, keys: &[String], hello: &Hello) -> Result<Observers, RunError> {
-        let is_guarded = hello.can(Ability::Guard) && !self.plan.is_unguarded;
-        let guard = if is_guarded { Guard::On } else { Guard::Off };
-        let origin = self.recorder.instant(Duration::ZERO);
-        let watch = Watch::start(&self.nodes, keys.to_vec(), origin, guard)?;
+        let watch = self.start_watch(keys, hello)?;
         let pulse = Pulse::start(Arc::clone(&self.recorder));
 
         // Also detect stalls of the thread that runs all proxies. `pulse` can miss them: its own
@@ -427,6 +432,13 @@ impl<'a> Stage<'a> {
         let proxy_pulse = Pulse::start_with_probe(Arc::clone(&self.recorder), round_trip);
 
         Ok(Observers { watch, pulse, proxy_pulse })
+    }
+
+    fn start_watch(&self, keys: &[String], hello: &Hello) -> Result<Watch, RunError> {
+        let is_guarded = hello.can(Ability::Guard) && !self.plan.is_unguarded;
+        let guard = if is_guarded { Guard::On } else { Guard::Off };
+        let origin = self.recorder.instant(Duration::ZERO);
+        Ok(Watch::start(&self.nodes, keys.to_vec(), origin, guard)?)
     }
 
     /// Stops the observers, and joins what they, the proxies and the clients have seen.
@@ -489,7 +501,11 @@ impl<'a> Stage<'a> {
         Context {
             traffic_events: traffic.events(&record.acquires, record.ended),
             foreign_writes: traffic.foreign_writes(record),
-            unsafe_commands: if self.is_calm() { traffic.mistakes() } else { Vec::new() },
+            unsafe_commands: if self.is_calm() {
+                traffic.mistakes(&record.acquires)
+            } else {
+                Vec::new()
+            },
             excessive_ttl: traffic.excessive_ttl(),
             keys: traffic.key_kind,
             ..Context::default()
@@ -550,19 +566,21 @@ struct RunningWorkers {
 }
 
 impl RunningWorkers {
-    /// Waits until each client has had a lock. The error is a message for the user.
+    /// Waits until each client has had a lock, and the keys are known. The error is a message for
+    /// the user.
     async fn warm_up(&self, max_wait: Duration) -> Result<(), String> {
         let clients = self.tasks.len();
         let deadline = Instant::now() + max_wait;
 
         loop {
             let ready = self.shared.lifecycle.warmed_up_clients();
-            if ready >= clients {
+            let have_all_stopped = self.tasks.iter().all(JoinHandle::is_finished);
+            let is_over = have_all_stopped || Instant::now() >= deadline;
+
+            if ready >= clients && (is_over || !self.shared.is_learning_keys()) {
                 return Ok(());
             }
-
-            let have_all_stopped = self.tasks.iter().all(JoinHandle::is_finished);
-            if have_all_stopped || Instant::now() >= deadline {
+            if is_over {
                 return Err(format!(
                     "only {ready} of {clients} clients were granted a lock on healthy nodes"
                 ));

@@ -49,7 +49,7 @@ impl FinishedRun<'_> {
         let findings = self.collect_findings();
         let doubt = coverage::find_doubt(&self, &findings, counts);
 
-        let mut skipped = self.context.skipped_checks();
+        let mut skipped = self.context.skipped_checks(&self.hello);
         let are_jumps_real = || jumps(&self.plan.faults, &self.record.events);
         if are_jumps_real().any(|is_real| !is_real) && !self.context.is_simulated() {
             skipped.push(Skipped::new("A jump of TIME", IMITATED_JUMP));
@@ -120,6 +120,13 @@ impl FinishedRun<'_> {
                 found.excuse = Excuse::LongStall;
             }
             explain(found, self);
+        }
+
+        // No fault justifies a validity above the ttl, so it needs no `blame_for`. It comes first,
+        // because it causes other findings.
+        let mut outputs = self.context.outputs.iter();
+        if let Some(found) = outputs.find_map(|output| output.excessive_validity.clone()) {
+            findings.insert(0, found);
         }
 
         // Add the trials' findings as they are. They need no `blame_for`, because no fault of the

@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use super::Traffic;
 use super::token_uses::TokenUse;
 use super::tokens::MIN_TOKEN_BYTES;
+use crate::live::adapter::{Ability, Hello};
 use crate::live::finding::Skipped;
 use crate::live::inject::FOREIGN_VALUE;
 use crate::live::observe::{Seen, Sighting};
@@ -27,23 +28,36 @@ pub(in crate::live) enum Keys {
 }
 
 impl Keys {
-    /// Returns a note on the checks that are impossible with such keys, if there are any.
-    pub(in crate::live) fn skipped(self) -> Option<Skipped> {
+    /// Returns a note on the checks that are impossible with such keys, if there are any. It names
+    /// only the checks that apply to this client.
+    pub(in crate::live) fn skipped(self, hello: &Hello) -> Option<Skipped> {
+        let if_offered = |ability, text| if hello.can(ability) { text } else { "" };
+        let false_losses = if_offered(Ability::LostEvent, "false loss reports, ");
+
         match self {
             Self::Owned => None,
-            Self::Anonymous => Some(Skipped::new(
-                "The owners of keys are unknown",
-                "the keys have no token that only their owner sends, but perhaps a counter or a \
-                 constant. Not judged: keys left behind, a holder that relies on another's key, \
-                 late extensions, false loss reports, and the last milliseconds of a validity.",
-            )),
-            Self::Absent => Some(Skipped::new(
-                "No node had the lock's key",
-                "if it has one, name it as `key` in the reply to init, and use database 0. If \
-                 you declare `guard`, the key is seen only with Redlatch's restart guard. Not \
-                 judged: tokens, ttls, keys left behind, a holder without a majority, extensions, \
-                 renewals, and false loss reports.",
-            )),
+            Self::Anonymous => {
+                let extensions = if_offered(Ability::Extend, "late extensions, ");
+                let reason = format!(
+                    "the keys have no token that only their owner sends, but perhaps a counter or \
+                     a constant. Not judged: keys left behind, a holder that relies on another's \
+                     key, {extensions}{false_losses}and the last milliseconds of a validity."
+                );
+                Some(Skipped::new("The owners of keys are unknown", &reason))
+            }
+            Self::Absent => {
+                let extensions = if_offered(Ability::Extend, "extensions, ");
+                let guard = if_offered(
+                    Ability::Guard,
+                    "With `guard`, the key is seen only with Redlatch's restart guard. ",
+                );
+                let reason = format!(
+                    "if it has one, name it as `key` in the reply to init or acquire, and use \
+                     database 0. {guard}Not judged: tokens, ttls, keys left behind, \
+                     {extensions}{false_losses}and a holder without a majority."
+                );
+                Some(Skipped::new("No node had the lock's key", &reason))
+            }
         }
     }
 }
@@ -223,7 +237,7 @@ mod tests {
             let kept = traffic.certain_intervals();
             let has_owner = kept.iter().any(|it| matches!(it.content, Content::Key { .. }));
 
-            let found = (traffic.key_kind, traffic.mistakes().len(), has_owner, kept.is_empty());
+            let found = (traffic.key_kind, traffic.mistakes(&[]).len(), has_owner, kept.is_empty());
             let expected = (keys, mistakes, keys == Keys::Owned, keys == Keys::Absent);
             assert_eq!(found, expected, "{command} with {values:?}");
         }

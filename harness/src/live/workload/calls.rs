@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::{FailedCall, Lease, Operation, Stopped, Worker};
 use crate::history::{TokenName, What};
 use crate::live::adapter::{AdapterError, Grant, Reply};
+use crate::live::finding::{Cause, Excuse, Finding, Problem};
 use crate::live::judge::HANG_TOLERANCE;
 use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
 use crate::live::record::{history_index, nanos};
@@ -38,10 +39,15 @@ impl Worker {
         let reply = self.adapter.acquire(name, ttl, wait, timeout).await;
 
         let (at, grant) = self.finish_call(Operation::Acquire, reply)?;
-        let Some(Grant { handle, valid, fence }) = grant else {
+        let Some(Grant { handle, valid, fence, key }) = grant else {
             self.note(at, What::Failed);
             return Ok(None);
         };
+
+        self.check_validity(Operation::Acquire, at, valid);
+        if let Some(key) = key {
+            self.shared.resources[resource].named_key.get_or_init(|| key);
+        }
 
         let token = self.token();
         let valid_until = at + self.to_real_time(valid);
@@ -70,6 +76,7 @@ impl Worker {
             return Ok(false);
         };
 
+        self.check_validity(Operation::Extension, at, validity);
         let until = at + self.to_real_time(validity);
         lease.valid_until = lease.valid_until.max(until);
         self.note(at, What::Extended { token: self.token(), until: nanos(until) });
@@ -85,6 +92,24 @@ impl Worker {
         let (at, released) = self.finish_call(Operation::Release, reply)?;
         self.note(at, What::Released { confirmed: released.is_some() });
         Ok(())
+    }
+
+    /// Records a reported validity that exceeds the ttl. No key lives that long, so this is a bug
+    /// even if the lock is released in time.
+    fn check_validity(&mut self, operation: Operation, at: Duration, validity: Duration) {
+        let (client, ttl) = (self.client, self.ttl());
+        if validity <= ttl || self.output.excessive_validity.is_some() {
+            return;
+        }
+
+        let story = format!(
+            "the {} of c{client} reported a validity of {validity:.1?}, which exceeds the ttl of \
+             {ttl:?}. Subtract the elapsed time and the drift from the ttl, and fail if nothing \
+             is left: an unsigned difference wraps around",
+            operation.name()
+        );
+        let found = Finding::new(Problem::NoMajority, Excuse::Never, at, Some(client), story);
+        self.output.excessive_validity = Some(found.caused_by(Cause::Rule("validity")));
     }
 
     /// Records a loss of `lease` that the client has reported during the last call.

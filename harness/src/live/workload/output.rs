@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use crate::live::adapter::Failure;
+use crate::live::finding::Finding;
 
 /// The output of one client. Times count from the start of the run.
 #[derive(Debug, Default)]
@@ -18,6 +19,8 @@ pub(in crate::live) struct Output {
     pub(in crate::live) crashed_at: Option<Duration>,
     /// Whether the worker has decided for at least one lock to hold it until it expires.
     pub(in crate::live) has_held_until_expiry: bool,
+    /// The first time that the client reported a validity above the ttl.
+    pub(in crate::live) excessive_validity: Option<Finding>,
 }
 
 /// A call to which the client replied with an error.

@@ -161,14 +161,15 @@ impl Renewal<'_> {
         let mut holder = Client::start(command, "c0", &urls, options, MAX_START).await?;
 
         let max_wait = ttl;
-        let reply_timeout = max_wait + PATIENCE;
-        let reply = holder.adapter.acquire_renewed(resource, ttl, max_wait, reply_timeout).await?;
-
-        // Treat any failure as "unsupported". An unknown op and an exception in the library have
-        // the same `kind`, so the harness cannot tell them apart.
-        let grant = reply.outcome.map_err(|failure| RuleError::Unsupported(failure.to_string()))?;
+        let grant = match holder.try_acquire_renewed(resource, ttl, max_wait).await?.outcome {
+            Ok(grant) => grant,
+            Err(failure) if holder.lacks_renewal(&failure).await => {
+                return Err(RuleError::NoRenewal(failure));
+            }
+            Err(failure) => return Err(RuleError::Unsupported(failure.to_string())),
+        };
         if !self.has_key(&holder.hello.key_of(resource)) {
-            return Err(RuleError::NoKey("no node has the `key` that the reply to init names"));
+            return Err(RuleError::NoKey("no node has the `key` that the adapter names"));
         }
         Ok((holder, links, grant.handle))
     }

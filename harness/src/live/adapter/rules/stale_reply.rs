@@ -32,8 +32,8 @@ impl Trial<'_> {
             tokio::try_join!(self.start_client(), self.start_client_behind(&links))?;
 
         let taken = fresh_resource();
-        let key = holder.hello.key_of(&taken);
         let held = holder.acquire(&taken, LONG_TTL).await?;
+        let key = holder.hello.key_of(&taken);
         let uses_declared_key = self.is_on_majority(&key)?;
         self.warm_up(&mut client, &taken).await?;
 

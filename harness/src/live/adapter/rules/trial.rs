@@ -78,6 +78,9 @@ pub(crate) enum RuleError {
     /// The client does not declare a capability, or has rejected an optional op.
     #[error("{0}")]
     Unsupported(String),
+    /// The adapter rejects `acquire_renewed` in the same words as an op that does not exist.
+    #[error("{0}")]
+    NoRenewal(Failure),
     #[error("c0 ended or lost its lock on healthy nodes")]
     LostEarly,
     #[error(transparent)]
@@ -384,7 +387,38 @@ impl Client {
         ttl: Duration,
         wait: Duration,
     ) -> CallResult<Grant> {
-        self.adapter.acquire(resource, ttl, wait, wait + self.reply_timeout).await
+        let reply = self.adapter.acquire(resource, ttl, wait, wait + self.reply_timeout).await?;
+        if let Ok(grant) = &reply.outcome {
+            self.hello.learn_key(resource, grant);
+        }
+        Ok(reply)
+    }
+
+    pub(super) async fn try_acquire_renewed(
+        &mut self,
+        resource: &str,
+        ttl: Duration,
+        wait: Duration,
+    ) -> CallResult<Grant> {
+        let timeout = wait + self.reply_timeout;
+        let reply = self.adapter.acquire_renewed(resource, ttl, wait, timeout).await?;
+        if let Ok(grant) = &reply.outcome {
+            self.hello.learn_key(resource, grant);
+        }
+        Ok(reply)
+    }
+
+    /// Returns `true` if `failure`, the reply to `acquire_renewed`, means that the adapter lacks
+    /// this op. Its kind cannot tell, because an exception in the library has the kind `other` too.
+    /// So compare it with the reply to an op that does not exist.
+    pub(super) async fn lacks_renewal(&mut self, failure: &Failure) -> bool {
+        if failure.kind != FailureKind::Other {
+            return false;
+        }
+
+        let reply = self.adapter.send_unknown_op(self.reply_timeout).await;
+        let Ok(Reply { outcome: Err(unknown), .. }) = reply else { return false };
+        failure.text == unknown.text.replace("dance", "acquire_renewed")
     }
 
     pub(super) async fn try_extend(

@@ -89,9 +89,10 @@ impl Stage<'_> {
             match entry {
                 Entry::Found(found) => context.trial_findings.push(found),
                 // If no key was seen at all, don't list each rule that needs one. A single note
-                // about the missing key covers them all.
-                Entry::Untested(_, RuleError::NoKey(_) | RuleError::WrongKey(_))
-                    if context.keys == Keys::Absent => {}
+                // about the missing key covers them all, except renewal, which few clients offer.
+                Entry::Untested(what, RuleError::NoKey(_) | RuleError::WrongKey(_))
+                    if context.keys == Keys::Absent && what != RENEWAL_TITLE => {}
+                Entry::Untested(_, RuleError::NoRenewal(_)) => {}
                 Entry::Untested(what, why) => {
                     let title = format!("{what} was skipped");
                     context.skipped_trials.push(Skipped::new(title, &format!("{why}.")));
@@ -259,8 +260,7 @@ fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
         Ok(Outcome::SuspectedBug(problem, seen)) => warning(rule, problem, story(&seen)),
         // The client does not support an op that the rule uses. If the rule needs a capability, the
         // client has simply not declared that capability, so ignore the error. For any other rule,
-        // report the error below: with no declaration to go by, the harness cannot tell a missing
-        // op from a broken op.
+        // report the error below.
         Err(RuleError::Unsupported(_)) if rule.needs.is_some() => return None,
         Err(error) => {
             // If the error shows no bug in the library, for example because only the adapter is at
@@ -276,8 +276,7 @@ fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
 }
 
 fn judge_renewal(results: Results) -> Vec<Entry> {
-    // If no rule could be tested, as with a client that never renews, return one note instead of
-    // one per rule.
+    // If no rule could be tested, return one note instead of one per rule.
     if results
         .iter()
         .all(|(_, it)| matches!(it, Err(RuleError::Unsupported(_) | RuleError::NoKey(_))))
