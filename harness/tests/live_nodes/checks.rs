@@ -294,6 +294,23 @@ fn clock_jumps(node: &dyn Node) {
     is_ahead(0);
 }
 
+/// Checks that a change of the rate does not move the clock, also after a restart.
+pub(crate) fn rate_keeps_offset(node: &dyn Node) {
+    for restarts in [false, true] {
+        let began = Instant::now();
+        node.set_clock(0, -500_000).expect("it runs at half speed");
+        let set = Instant::now();
+        if restarts {
+            node.start(Keep::All).expect("it starts");
+        }
+
+        let min_lag = set.elapsed().as_millis() as i128 / 2;
+        let (least, most) = ahead_ms(node);
+        let max_lag = began.elapsed().as_millis() as i128 / 2 + 1;
+        assert!(least <= -min_lag && -max_lag <= most, "{least}..{most}, {min_lag}..{max_lag}");
+    }
+}
+
 fn clock_runs(node: &dyn Node) {
     for rate_ppm in [1_000_000, -500_000, 100_000] {
         node.set_clock(0, rate_ppm).expect("it runs at another rate");

@@ -4,6 +4,8 @@
 mod checks;
 mod left_behind;
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -82,6 +84,19 @@ fn can_do_everything(nodes: &[Arc<dyn Node>]) {
 #[test]
 fn processes_conform() {
     can_do_everything(&conforms(&Processes::new()));
+}
+
+#[test]
+fn a_slow_start_does_not_move_a_clock() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let program = folder.path().join("slow-server");
+    // Without `FAKETIME_SHARED`, the server does not inherit the shell's start time.
+    let script = "#!/bin/sh\nsleep 1\nunset FAKETIME_SHARED\nexec redis-server \"$@\"\n";
+    fs::write(&program, script).expect("a script");
+    fs::set_permissions(&program, Permissions::from_mode(0o755)).expect("an executable");
+
+    let nodes = Processes::new().program(program).start(1).expect("a node");
+    checks::rate_keeps_offset(nodes[0].as_ref());
 }
 
 #[test]

@@ -2,17 +2,24 @@
 //!
 //! Redis uses the wall clock for `TIME` and key expiry, and the monotonic clock for its event loop.
 //! Only the wall clock is faked. libfaketime computes `start + (true − start) · speed + offset`,
-//! where `start` is when the process began, and reads speed and offset from a file for each call.
+//! where `start` is when the process loaded it, and reads speed and offset from a file for each
+//! call. Only the server knows `start`, so the harness measures it with `WallClock::find_start`.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use super::ask;
+use crate::live::PATIENCE;
+
 /// The file in a node's folder from which libfaketime reads the offset and the speed.
 pub(super) const FILE: &str = "clock";
 
 const MILLION: u64 = 1_000_000;
+/// The rate of a clock that gains 1 µs a second. It must not stop, because libfaketime divides the
+/// server's timeouts by the speed.
+const FROZEN_PPM: i32 = -999_999;
 
 /// A wall clock that is `ahead_us` ahead at `since`, and runs `rate_ppm` faster than true time.
 #[derive(Clone, Copy, Debug)]
@@ -36,10 +43,7 @@ impl WallClock {
 
     /// Returns what the clock shows when the true time is `now`.
     pub(super) fn time_at(&self, now: SystemTime) -> SystemTime {
-        let ahead_us = self.ahead_us_at(now);
-        let offset = Duration::from_micros(ahead_us.unsigned_abs());
-        let shown = if ahead_us < 0 { now.checked_sub(offset) } else { now.checked_add(offset) };
-        shown.unwrap_or(now)
+        shift(now, self.ahead_us_at(now))
     }
 
     /// Returns the clock's offset from true time at `now`: its initial offset plus its drift.
@@ -57,17 +61,53 @@ impl WallClock {
         // it had been in effect since `start`. For example, to double the speed of an accurate
         // clock 10 s after `start`, the offset has to be -10 s.
         let offset_us = self.ahead_us_at(now).saturating_sub(drift_us(start, now, self.rate_ppm));
-
-        let sign = if offset_us < 0 { '-' } else { '+' };
-        let seconds = format_millionths(offset_us.unsigned_abs());
-        let speed = format_millionths(MILLION.saturating_add_signed(i64::from(self.rate_ppm)));
-        let text = format!("{sign}{seconds} x{speed}\n");
-
-        // Replace the file atomically, so that libfaketime never reads a partial one.
-        let new = folder.join("clock.new");
-        fs::write(&new, text)?;
-        fs::rename(new, folder.join(FILE))
+        write_file(folder, offset_us, self.rate_ppm)
     }
+
+    /// Writes the clock file for a process that has yet to start. It has the offset but not the
+    /// rate, because the offset for any other speed depends on `start`.
+    pub(super) fn write_for_launch(&self, folder: &Path) -> io::Result<()> {
+        write_file(folder, self.ahead_us_at(SystemTime::now()), 0)
+    }
+
+    /// Returns `start` for the server at `url`, which has just started, and gives it this clock.
+    ///
+    /// A frozen clock shows `start + offset`, however long the reply to `TIME` takes. Writes are
+    /// paused meanwhile, because a key that got its expiry from that clock would expire early.
+    pub(super) fn find_start(&self, folder: &Path, url: &str) -> io::Result<SystemTime> {
+        let pause_ms = (2 * PATIENCE).as_millis().to_string();
+        let pause = ["CLIENT", "PAUSE", &pause_ms, "WRITE"];
+        ask::<()>(url, &pause, PATIENCE).map_err(io::Error::other)?;
+
+        let offset_us = self.ahead_us_at(SystemTime::now());
+        write_file(folder, offset_us, FROZEN_PPM)?;
+        let (seconds, micros): (u64, u64) =
+            ask(url, &["TIME"], PATIENCE).map_err(io::Error::other)?;
+        let shown = Duration::from_secs(seconds) + Duration::from_micros(micros);
+        let start = shift(SystemTime::UNIX_EPOCH + shown, offset_us.saturating_neg());
+
+        self.write(folder, start)?;
+        ask::<()>(url, &["CLIENT", "UNPAUSE"], PATIENCE).map_err(io::Error::other)?;
+        Ok(start)
+    }
+}
+
+fn write_file(folder: &Path, offset_us: i64, rate_ppm: i32) -> io::Result<()> {
+    let sign = if offset_us < 0 { '-' } else { '+' };
+    let seconds = format_millionths(offset_us.unsigned_abs());
+    let speed = format_millionths(MILLION.saturating_add_signed(i64::from(rate_ppm)));
+    let text = format!("{sign}{seconds} x{speed}\n");
+
+    // Replace the file atomically, so that libfaketime never reads a partial one.
+    let new = folder.join("clock.new");
+    fs::write(&new, text)?;
+    fs::rename(new, folder.join(FILE))
+}
+
+fn shift(time: SystemTime, by_us: i64) -> SystemTime {
+    let distance = Duration::from_micros(by_us.unsigned_abs());
+    let shifted = if by_us < 0 { time.checked_sub(distance) } else { time.checked_add(distance) };
+    shifted.unwrap_or(time)
 }
 
 /// Formats 1,500,000 as `1.500000`.

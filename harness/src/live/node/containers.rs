@@ -8,7 +8,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use tempfile::TempDir;
 use testcontainers::bollard::Docker;
@@ -212,7 +212,6 @@ impl ContainerNode {
             _workspace: workspace,
         };
 
-        node.record_start_time(&mut node.state())?;
         node.wait_ready()?;
         Ok(node)
     }
@@ -226,24 +225,20 @@ impl ContainerNode {
         NodeError::failed(&self.name, action, why)
     }
 
-    /// Sets `Home::started` to the container's start time, as Docker reports it.
-    ///
-    /// libfaketime counts drift from the real start of the server. `Home::prepare` records only the
-    /// time at which it was called, and a container starts noticeably later.
-    fn record_start_time(&self, state: &mut State) -> Result<(), NodeError> {
-        if let Some(started) = self.container.start_time()? {
-            state.home.started = started;
-        }
-        Ok(())
-    }
-
-    /// Waits until the server replies to `PING`. Fails early if its container exits.
+    /// Waits until the server replies to `PING`, and calibrates its clock. Fails early if its
+    /// container exits.
     fn wait_ready(&self) -> Result<(), NodeError> {
         let is_running = || self.container.is_running().unwrap_or(false);
         wait_for(|| ping(&self.url()), is_running).map_err(|error| {
             let output = self.container.quote_output();
             self.error("start", format!("{error}; {output}"))
-        })
+        })?;
+
+        if self.has_faketime {
+            let calibrated = self.state().home.calibrate_clock(&self.url());
+            calibrated.map_err(|error| self.error("calibrate its clock", error))?;
+        }
+        Ok(())
     }
 
     /// Sends `signal`, and waits until the container has exited.
@@ -329,7 +324,6 @@ impl Node for ContainerNode {
             state.home.prepare(keep).map_err(|error| self.error("write its files", error))?;
             self.container.restart()?;
             state.status = Status::Running;
-            self.record_start_time(&mut state)?;
         }
         self.wait_ready()
     }
@@ -447,13 +441,6 @@ impl Container {
     fn is_running(&self) -> Result<bool, NodeError> {
         let details = self.inspect()?;
         Ok(details.state.and_then(|state| state.running).unwrap_or(false))
-    }
-
-    /// Returns when the container last started, if the engine reports it.
-    fn start_time(&self) -> Result<Option<SystemTime>, NodeError> {
-        let details = self.inspect()?;
-        let timestamp = details.state.and_then(|state| state.started_at);
-        Ok(timestamp.and_then(|text| humantime::parse_rfc3339_weak(&text).ok()))
     }
 
     /// Returns the server's address in Docker's network.

@@ -32,8 +32,8 @@ pub(super) struct Home {
     /// The settings that tests can change. They go at the end of the configuration file.
     settings: BTreeMap<String, String>,
     clock: WallClock,
-    /// When the server last started, in true time. libfaketime counts a clock's drift from then.
-    pub(super) started: SystemTime,
+    /// When the server loaded libfaketime, in true time. A clock's drift is counted from then.
+    started: SystemTime,
     /// The number in the name of the AOF folder. Each start without data increments it.
     generation: u32,
     /// The length of the append-only file at the last start or change of the fsync policy.
@@ -92,8 +92,13 @@ impl Home {
         self.stopped_at = None;
 
         fs::write(self.folder.join(CONFIGURATION), self.configuration())?;
-        self.started = SystemTime::now();
-        self.clock.write(&self.folder, self.started)
+        self.clock.write_for_launch(&self.folder)
+    }
+
+    /// Calibrates the clock of the server at `url`. Call it after each start with libfaketime.
+    pub(super) fn calibrate_clock(&mut self, url: &str) -> io::Result<()> {
+        self.started = self.clock.find_start(&self.folder, url)?;
+        Ok(())
     }
 
     /// Skews the clock. A running server sees the change immediately, because libfaketime rereads

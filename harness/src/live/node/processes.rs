@@ -212,6 +212,11 @@ impl Node for ProcessNode {
         let command = self.command_line(&state.home);
         let process = launch(command, state.home.folder(), || ping(&self.url()));
         state.process = Some(process.map_err(|error| self.error("start", error))?);
+
+        if self.config.preload.is_some() {
+            let calibrated = state.home.calibrate_clock(&self.url());
+            calibrated.map_err(|error| self.error("calibrate its clock", error))?;
+        }
         Ok(())
     }
 
