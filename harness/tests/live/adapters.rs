@@ -374,6 +374,67 @@ OPS = {";
     assert_marked(("ok", 0), "own-reply", "", &[]);
 }
 
+/// Asserts the mark of `own-reply` for a faulty client, which discards a connection only if a stale
+/// reply has already arrived. It runs the statement `delay` before each command.
+fn assert_pool_marked(mark: &str, told: &str, delay: &str) {
+    let helpers = format!(
+        "import select, socket, urllib.parse
+link, has_timed_out = None, False
+
+def send(*words):
+    link.sendall(' '.join(words).encode() + b'\\r\\n')
+
+def take(resource, token, nx, px):
+    global link, has_timed_out
+    {delay}
+    if link is None or select.select([link], [], [], 0)[0]:
+        link = socket.create_connection((url.hostname, url.port), timeout=1)
+    send('SET', resource, token, 'NX', 'PX', str(px))
+    try:
+        return link.recv(5) == b'+OK\\r\\n'
+    except TimeoutError:
+        has_timed_out = True
+        raise Failure('timeout', 'no reply')
+
+OPS = {{"
+    );
+    let parse = "    global node, url\n    url = urllib.parse.urlparse(request['nodes'][0])\n";
+    let mistakes =
+        [("    global node\n", parse), ("node.set(", "take("), ("OPS = {", helpers.as_str())];
+    assert_marked((mark, 0), "own-reply", told, &mistakes);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_late_reply_is_held_until_the_next_acquire_and_not_just_the_next_command() {
+    let cleanup = "if has_timed_out: send('PING'); time.sleep(0.05)";
+    assert_pool_marked("note", "took its late reply", cleanup);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_client_that_is_too_slow_to_meet_its_late_reply_does_not_pass() {
+    let stall = "if has_timed_out: select.select([link], [], []); has_timed_out = False";
+    assert_pool_marked("-", "did not arrive during the acquire", stall);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_ttl_that_was_rounded_up_does_not_pass_because_it_has_run_down() {
+    let rounds_up = ("px=ttl_ms):", "px=ttl_ms + 500):\n            time.sleep(0.6)");
+    assert_marked(("-", 0), "key", "too long after the acquire", &[rounds_up]);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_slow_adapter_that_leaves_its_process_group_is_caught() {
+    let leaves = "import redis, os\nif os.fork():\n    os.wait()\n    sys.exit()\nos.setsid()\n";
+    let is_slow = ("    while True:", "    time.sleep(0.5)\n    while True:");
+    let told = "while its process group was stopped";
+    assert_caught("pause", told, &[("import redis\n", leaves), is_slow]);
+    assert_marked(("ok", 0), "pause", "", &[is_slow]);
+}
+
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_client_that_cannot_read_a_stale_reply_is_not_accused() {

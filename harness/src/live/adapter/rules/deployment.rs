@@ -5,7 +5,7 @@ use std::error::Error;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -45,6 +45,7 @@ pub(crate) async fn different_lists(adapter: &AdapterCommand) -> RuleResult {
     let urls: Vec<_> = servers.iter().map(|server| server.url()).collect();
 
     let mut first = start(adapter, "c0", &urls[..=shared_server], NODE_TIMEOUT).await?;
+    let began = Instant::now();
     if let Err(failure) = first.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome {
         return Err(RuleError::Skipped(format!("c0 got no lock on healthy nodes: {failure}")));
     }
@@ -56,6 +57,7 @@ pub(crate) async fn different_lists(adapter: &AdapterCommand) -> RuleResult {
         return Ok(Outcome::Passed);
     }
 
+    require_within_ttl(began)?;
     let violation = "c0 (n0, n1, n2) and c1 (n2, n3, n4) hold the lock at once. Let a token \
                      tell its client's list, and fail an attempt that meets a key of another list";
     Ok(Outcome::LibraryBug(Problem::TwoHolders, Excuse::Never, violation.to_owned()))
@@ -153,6 +155,7 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
     }
 
     let mut first = start(adapter, "c0", &proxy_urls, NODE_TIMEOUT).await?;
+    let began = Instant::now();
     if let Err(failure) = first.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome {
         return Err(RuleError::Skipped(format!(
             "c0 got no lock through healthy proxies: {failure}"
@@ -174,9 +177,18 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
         return Ok(Outcome::Passed);
     }
 
+    require_within_ttl(began)?;
     let violation = "c0 and c1 hold the lock at once: c1 counted the answers to c0 as votes. Give \
                      each request a random name (`?callback=NAME`), and check it in the answer";
     Ok(Outcome::LibraryBug(Problem::TwoHolders, Excuse::Never, violation.to_owned()))
+}
+
+/// Fails if a lock that was requested at `began` may have expired, so that c1 may rightly have it.
+fn require_within_ttl(began: Instant) -> Result<(), RuleError> {
+    if began.elapsed() >= TTL {
+        return Err(RuleError::Disturbed("the lock of c0 may have expired before c1 got it"));
+    }
+    Ok(())
 }
 
 async fn start(

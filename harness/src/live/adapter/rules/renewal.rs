@@ -5,7 +5,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
@@ -80,13 +80,20 @@ impl Renewal<'_> {
         // Give the other holder's keys a long ttl, so that they do not expire while the holder
         // under test still has time to react.
         let rival_ttl = reaction_time * 2;
+        let injected_at = Instant::now();
         for (node, link) in nodes.iter().zip(&links).take(loss.affected_nodes(nodes.len())) {
             loss.inject(&**node, link, &key, rival_ttl)?;
         }
 
         let fault = loss.description();
         let advice = loss.advice();
+        let deadline = Instant::now() + reaction_time;
         Ok(match timeout(reaction_time, adapter.lost()).await {
+            Ok(Some(report)) if report.read < injected_at => return Err(RuleError::LostEarly),
+            // `timeout` returns a report that is ready, however late this task is polled.
+            Ok(Some(report)) if report.read > deadline => {
+                return Err(RuleError::Disturbed("the loss was reported after the deadline"));
+            }
             Ok(Some(_report)) => Outcome::Passed,
             Ok(None) => Outcome::SuspectedBug(
                 Problem::LossLate,
@@ -106,7 +113,7 @@ impl Renewal<'_> {
 
     /// Makes the nodes reply to a release with an error. The keys then have to expire.
     pub(crate) async fn fail_release(&self) -> RuleResult {
-        let (mut holder, _links, handle) = self.start_holder().await?;
+        let (mut holder, links, handle) = self.start_holder().await?;
         let key = holder.hello.key_of(&self.resource);
 
         // Skip the test unless a key is due to expire within one ttl. The last step takes any key
@@ -119,10 +126,14 @@ impl Renewal<'_> {
         // They have to be back before the client's first renewal is due. Otherwise that renewal
         // would fail, and even a faulty client might stop renewing.
         let max_hidden_time = self.ttl / 6;
+        let hidden_at = Instant::now();
         self.run_on_nodes(HIDE_KEY, &key)?;
+        let replies_before = count_replies(&links);
         let mut releasing = pin!(holder.adapter.release(&handle, self.ttl + PATIENCE));
         let while_hidden = timeout(max_hidden_time, &mut releasing).await;
+        let has_reached_nodes = count_replies(&links) > replies_before;
         self.run_on_nodes(RESTORE_KEY, &key)?;
+        let hidden_time = hidden_at.elapsed();
 
         // The reply may be success or failure. `?` only catches a client that hangs or crashes.
         match while_hidden {
@@ -130,9 +141,16 @@ impl Renewal<'_> {
             Err(_still_retrying) => releasing.await?,
         };
 
+        if !has_reached_nodes {
+            return Err(RuleError::Disturbed("the release reached no node while it would fail"));
+        }
+
         // Wait for more than a ttl. If a key still exists then, the client has renewed it.
         sleep(self.max_reaction_time()).await;
         if !self.has_expiring_key(&key)? {
+            if hidden_time > 2 * max_hidden_time {
+                return Err(RuleError::Disturbed("a renewal may have failed, besides the release"));
+            }
             return Ok(Outcome::Passed);
         }
         Ok(Outcome::LibraryBug(
@@ -261,6 +279,12 @@ impl Loss {
             }
         }
     }
+}
+
+/// Counts the commands on `links` to which a node has replied.
+fn count_replies(links: &[Link]) -> usize {
+    let commands = links.iter().flat_map(|link| link.log().commands);
+    commands.filter(|command| command.reply.is_some()).count()
 }
 
 /// Sends a command directly to `node`, bypassing the holder's proxy.

@@ -65,6 +65,9 @@ pub(crate) enum RuleError {
     /// The test could not set up the situation that it needs.
     #[error("{0}")]
     Skipped(String),
+    /// The steps of the test did not happen in time or in order, so its result proves nothing.
+    #[error("{0}; the machine may be too busy")]
+    Disturbed(&'static str),
     /// The call that decides the test failed with `unavailable` or timed out. A busy machine can
     /// cause that.
     #[error(
@@ -342,6 +345,15 @@ pub(super) fn count_lasting(states: &[KeyState], min_ttl: Duration) -> usize {
     states.iter().filter(lasts).count()
 }
 
+/// Gives a client `duration` to act. It sleeps in steps, so that a stall of the machine uses up
+/// only one of them.
+pub(super) async fn watch_for(duration: Duration) {
+    const STEPS: u32 = 8;
+    for _ in 0..STEPS {
+        tokio::time::sleep(duration / STEPS).await;
+    }
+}
+
 /// Returns a resource name that has not been used before.
 pub(super) fn fresh_resource() -> String {
     unique_name("check")
@@ -440,15 +452,7 @@ impl Client {
         ttl: Duration,
     ) -> Result<Grant, RuleError> {
         let reply = self.try_acquire(resource, ttl, Duration::ZERO).await?;
-        reply.outcome.map_err(|failure| {
-            let seen = format!("a free lock was not granted: {failure}");
-            client_bug(
-                Problem::NoLock,
-                Excuse::ShortStall,
-                seen,
-                "acquire it with one attempt if wait_ms is 0",
-            )
-        })
+        reply.outcome.map_err(|failure| not_granted(&failure))
     }
 
     /// Acquires a lock with a short ttl, and retries on failure.
@@ -460,16 +464,28 @@ impl Client {
         resource: &str,
         ttl: Duration,
     ) -> Result<Grant, RuleError> {
+        Ok(self.acquire_short_timed(resource, ttl).await?.0)
+    }
+
+    /// Like `acquire_short`, but also returns when the grant arrived.
+    pub(super) async fn acquire_short_timed(
+        &mut self,
+        resource: &str,
+        ttl: Duration,
+    ) -> Result<(Grant, Instant), RuleError> {
+        let mut reply = self.try_acquire(resource, ttl, Duration::ZERO).await?;
         for _ in 1..SHORT_ATTEMPTS {
-            let reply = self.try_acquire(resource, ttl, Duration::ZERO).await?;
-            if let Ok(grant) = reply.outcome {
-                return Ok(grant);
+            if reply.outcome.is_ok() {
+                break;
             }
             // Wait until any keys that the failed attempt has left have expired.
             tokio::time::sleep(ttl + SHORT_WAIT).await;
+            reply = self.try_acquire(resource, ttl, Duration::ZERO).await?;
         }
+
         // Only the failure of the last attempt breaks the rule.
-        self.acquire(resource, ttl).await
+        let grant = reply.outcome.map_err(|failure| not_granted(&failure))?;
+        Ok((grant, reply.read))
     }
 
     pub(super) async fn release(&mut self, handle: &Handle) -> Result<(), RuleError> {
@@ -512,6 +528,15 @@ impl Client {
     }
 }
 
+fn not_granted(failure: &Failure) -> RuleError {
+    client_bug(
+        Problem::NoLock,
+        Excuse::ShortStall,
+        format!("a free lock was not granted: {failure}"),
+        "acquire it with one attempt if wait_ms is 0",
+    )
+}
+
 /// The timeout for connecting to a server, and for its reply.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -546,6 +571,10 @@ impl Nodes {
         self.urls.truncate(1);
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.urls.len()
+    }
+
     pub(crate) fn majority(&self) -> usize {
         self.urls.len() / 2 + 1
     }
@@ -555,12 +584,12 @@ impl Nodes {
         Ok(self.query_all::<usize>(&["DEL", key])?.iter().sum())
     }
 
-    /// Deletes `key` on just enough nodes that the rest are not a majority.
-    pub(super) fn leave_minority(&self, key: &str) -> Result<(), CheckError> {
+    /// Deletes `key` on just enough nodes that the rest are not a majority. Returns `true` if all
+    /// of these nodes had it.
+    pub(super) fn leave_minority(&self, key: &str) -> Result<bool, CheckError> {
         let half = self.urls.len().div_ceil(2);
         let first_half = Self { urls: self.urls[..half].to_vec() };
-        first_half.delete(key)?;
-        Ok(())
+        Ok(first_half.delete(key)? == half)
     }
 
     /// Reads `key` from each node.
@@ -571,6 +600,16 @@ impl Nodes {
             ms => KeyState::ExpiresIn(Duration::from_millis(u64::try_from(ms).unwrap_or(0))),
         };
         Ok(self.query_all(&["PTTL", key])?.into_iter().map(state).collect())
+    }
+
+    /// Returns when `key` expires on each node, by that node's clock. Unlike a ttl, this does not
+    /// depend on when it is read. `None` if the key is absent or never expires.
+    pub(super) fn expiries(&self, key: &str) -> Result<Vec<Option<Duration>>, CheckError> {
+        // `PEXPIRETIME` would need Redis 7.0, and external servers may be older.
+        let script = "local now, left = redis.call('TIME'), redis.call('PTTL', KEYS[1])
+            return left >= 0 and now[1] * 1000 + math.floor(now[2] / 1000) + left";
+        let expiries_ms: Vec<Option<u64>> = self.query_all(&["EVAL", script, "1", key])?;
+        Ok(expiries_ms.into_iter().map(|expiry| expiry.map(Duration::from_millis)).collect())
     }
 
     /// Reads the serialized value of `key` from each node. Unlike `GET`, `DUMP` also reads a hash.

@@ -3,11 +3,13 @@
 //! The commands are shell scripts, which signal through files in the folder `$0`. The tests watch
 //! which of them run at the same time.
 
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use redis::InfoDict;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -24,9 +26,11 @@ const SPAWN_CHILD: &str = r#"(trap '' TERM
     while [ ! -e "$0/stop" ] && touch "$0/beat"; do sleep 0.02; done) &"#;
 /// A script that creates the file `overlap` if the child of `SPAWN_CHILD` is still running.
 ///
-/// It removes `beat`, and checks whether the file reappears. At its end, it creates `done`.
-const DETECT_CHILD: &str = r#"rm "$0/beat"; sleep 0.3; [ ! -e "$0/beat" ] || touch "$0/overlap"
-    touch "$0/done""#;
+/// It creates `began`, removes `beat`, checks whether that file reappears, and creates `done`. It
+/// sleeps in steps, so that a busy machine slows it down as much as the child.
+const DETECT_CHILD: &str = r#"touch "$0/began"; rm "$0/beat"
+    for step in 1 2 3 4 5 6 7 8 9 10; do sleep 0.03; done
+    [ ! -e "$0/beat" ] || touch "$0/overlap"; touch "$0/done""#;
 /// How long the test lets the orphaned child run, on top of the wrapper's startup time. The test
 /// stops the child sooner if the second command has already finished.
 const ORPHAN_LIFETIME: Duration = Duration::from_secs(2);
@@ -84,10 +88,12 @@ fn orphan_overlaps_next_holder(
     }
 
     // Start the second command while the child is still running, and give a faulty wrapper time to
-    // run it. A correct wrapper holds the lock until the child exits, so `done` need not appear
+    // run it. A correct wrapper holds the lock until the child exits, so `began` need not appear
     // yet.
     let _second = scripts.start(wrapper, DETECT_CHILD)?;
-    scripts.appears_within("done", start_time + ORPHAN_LIFETIME);
+    if scripts.runs_within("began", start_time + ORPHAN_LIFETIME)? {
+        scripts.wait_for("done", "second command")?;
+    }
 
     // End the child. Now every wrapper has to run the second command.
     scripts.touch("stop")?;
@@ -132,7 +138,7 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
     // The writer must wait until both have ended.
     let _writer = start(&writer, "writer")?;
     for name in ["first", "second"] {
-        if scripts.appears_within("writer", watch_time) {
+        if scripts.runs_within("writer", watch_time)? {
             return Ok(Outcome::LibraryBug(
                 Problem::TwoHolders,
                 Excuse::Never,
@@ -145,7 +151,7 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
 
     // A new reader must wait for the writer.
     let _third = start(reader, "third")?;
-    if scripts.appears_within("third", watch_time) {
+    if scripts.runs_within("third", watch_time)? {
         return Ok(Outcome::LibraryBug(
             Problem::TwoHolders,
             Excuse::Never,
@@ -161,12 +167,24 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
 struct Scripts {
     nodes: Vec<Arc<dyn Node>>,
     folder: TempDir,
+    /// The value of `connections` before the first wrapper started, and before the latest one did.
+    initial_connections: Vec<Option<u64>>,
+    latest_connections: RefCell<Vec<Option<u64>>>,
+    /// How many times `connections` has connected to each node.
+    probes: Cell<u64>,
 }
 
 impl Scripts {
     fn new() -> Result<Self, RuleError> {
         let nodes = Processes::new().without_clocks().start(NODES)?;
-        Ok(Self { nodes, folder: tempfile::tempdir()? })
+        let scripts = Self {
+            nodes,
+            folder: tempfile::tempdir()?,
+            initial_connections: Vec::new(),
+            latest_connections: RefCell::default(),
+            probes: Cell::new(0),
+        };
+        Ok(Self { initial_connections: scripts.connections(), ..scripts })
     }
 
     /// Runs `script` under `wrapper`. The script gets the shared folder as `$0`.
@@ -174,6 +192,8 @@ impl Scripts {
         let [program, args @ ..] = wrapper else {
             return Err(RuleError::Skipped("name the program that takes the lock".to_owned()));
         };
+
+        self.latest_connections.replace(self.connections());
 
         let urls: Vec<_> = self.nodes.iter().map(|node| node.url()).collect();
         let mut command = Command::new(program);
@@ -188,6 +208,37 @@ impl Scripts {
 
     fn exists(&self, file: &str) -> bool {
         self.folder.path().join(file).exists()
+    }
+
+    /// Returns whether the latest wrapper runs its command, which creates `file`, within this time.
+    ///
+    /// A wrapper that is still starting looks like one that waits for the lock. So it is an error
+    /// if it has not connected to a node, although an earlier wrapper has.
+    fn runs_within(&self, file: &str, within: Duration) -> Result<bool, RuleError> {
+        if self.appears_within(file, within) {
+            return Ok(true);
+        }
+
+        let has_grown = |old: &[Option<u64>], new: &[Option<u64>]| {
+            old.iter().zip(new).any(|(old, new)| old.is_some() && new > old)
+        };
+        let latest = self.latest_connections.borrow();
+        let uses_nodes = has_grown(&self.initial_connections, &latest);
+        if uses_nodes && !has_grown(&latest, &self.connections()) {
+            return Err(RuleError::Disturbed("the program was too slow to connect to a node"));
+        }
+        Ok(false)
+    }
+
+    /// Returns how many connections each node has accepted, besides those of this method. `None`
+    /// for a node that is down.
+    fn connections(&self) -> Vec<Option<u64>> {
+        self.probes.set(self.probes.get() + 1);
+        let count = |node: &Arc<dyn Node>| {
+            let stats: InfoDict = node.query(&["INFO", "stats"]).ok()?;
+            stats.get::<u64>("total_connections_received")?.checked_sub(self.probes.get())
+        };
+        self.nodes.iter().map(count).collect()
     }
 
     /// Waits for a file, and returns whether it exists.
