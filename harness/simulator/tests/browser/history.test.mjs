@@ -32,6 +32,17 @@ test("a lease ends by its time, a release, a loss or a crash", () => {
   }
 });
 
+test("a process that crashes twice is down until its last restart", () => {
+  const table = [
+    ["n0", [30, 40], [[10, 30], [20, 40]]],
+    ["c0", [40], [[10, 40], [20, 40]]],
+  ];
+  for (const [id, restarts, expected] of table) {
+    const { lanes } = story([[10, id, "crashed"], [20, id, "crashed"], ...restarts.map((time) => [time, id, "restarted"])]);
+    assert.deepEqual(lanes[id].down.map(({ from, to }) => [from / MS, to / MS]), expected, id);
+  }
+});
+
 test("readers share a lock and its key with each other, but not with a writer", () => {
   const events = [key(0, "n0", "c0", 100), key(0, "n1", "c0", 100), granted(1, "c0", 90), granted(2, "c1", 90)];
   for (const [readers, expected] of [[["c0", "c1"], [0, undefined]], [["c1"], [1, 2 * MS]], [["c0"], [1, 2 * MS]]]) {

@@ -75,7 +75,9 @@ export function read(history) {
       at.down.push({ from: now, to: Infinity, index });
     },
     restarted(at, now) {
-      end(at.down.at(-1), now);
+      // Crashes can overlap. A node records a restart for each, and a client only one for all.
+      const open = at.down.filter((span) => span.to > now);
+      for (const span of at.id[0] === "n" ? open.slice(0, 1) : open) end(span, now);
       at.restarted = now;
     },
     sent(at, now, event, index) {
