@@ -253,6 +253,9 @@ impl Builder {
     }
 
     /// Adds a node that the client reaches through `transport`. Errors and logs name it `name`.
+    ///
+    /// A transport hides its address, so the client cannot notice clients with other lists of
+    /// nodes.
     pub fn transport(self, name: impl Into<Arc<str>>, transport: impl Transport) -> Self {
         self.add(name.into(), Endpoint::Connection(Arc::new(node::Custom::new(transport))))
     }

@@ -50,9 +50,12 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a command, given as its name and arguments, and returns the server's reply.
     ///
     /// Many calls run concurrently, and may reach the server in any order. All must reach the same
-    /// primary. Reconnect when the connection breaks; Redlatch only calls `send` again. Do not
-    /// buffer the commands of dropped calls for a node that is down: that buffer would be
-    /// unbounded.
+    /// primary. Reconnect when the connection breaks or becomes unresponsive; Redlatch only calls
+    /// `send` again. Do not buffer the commands of dropped calls for a node that is down: that
+    /// buffer would be unbounded.
+    ///
+    /// Send immediately, because any wait counts towards the node's timeout. Set `TCP_NODELAY`, and
+    /// share one multiplexed connection instead of asking a pool for each command.
     ///
     /// # Errors
     /// If no reply was received. Redlatch then retries the command once. An error reply from the
@@ -63,8 +66,8 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// With a subscription, a waiter learns immediately that it is its turn. The default returns
     /// `None`, and waiters poll instead; they keep their queue positions either way. Redlatch
-    /// subscribes to two channels when it first has to wait, and drops the streams when it no
-    /// longer needs them.
+    /// subscribes to one channel when it first has to wait, and drops the stream when it no
+    /// longer needs it.
     ///
     /// # Errors
     /// If subscribing fails. Waiters poll, and Redlatch tries again later.

@@ -73,6 +73,10 @@ partition then also refuses connections, so that a client without a timeout gets
 verdict says how long the outage lasted, and whether your command ended before it did. The
 harness cannot see whether one of your calls has failed.
 
+ioredis can sit out an outage without an error, because by default it retries a command for up to
+42 s. node-redlock retries on top of that, and sits out 45 s too. To make its calls fail, give
+ioredis `maxRetriesPerRequest: 0` in the test.
+
 Locks: faults target your locks, but a failing server also affects your other keys. A key counts
 as a lock if a client sets it only when it is free, or deletes it with its token. A lock that
 overwrites its key may need --lock. The harness checks the first 24 lock keys for two holders, for

@@ -79,6 +79,10 @@ pub(crate) fn not_started(error: &str) -> Error {
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Reports {
     /// Accepts the failures in this file, and fails only for others
+    ///
+    /// Timing varies, so a new failure counts only if it repeats with two more seeds. But
+    /// `rehearse` fails immediately, and so does `live` for `two holders` if no line accepts that
+    /// failure.
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
     /// Runs each scenario five times, and writes its failures to this file
@@ -88,6 +92,10 @@ pub(crate) struct Reports {
     #[arg(long, value_name = "FILE")]
     summary: Option<PathBuf>,
     /// Also quotes your command's output in timelines and JUnit reports; it may contain secrets
+    ///
+    /// Quotes hide URL passwords and token-like words. All reports hide the values of variables
+    /// like `API_KEY` or `DATABASE_URL`, unless they are common, re-encoded, under 8 bytes, or
+    /// outside the harness's environment.
     #[arg(long)]
     pub(crate) quote_output: bool,
     /// Also writes the timelines of runs that passed

@@ -281,6 +281,9 @@ impl Guard {
     /// # Errors
     /// [`Error::Unconfirmed`] if too few nodes replied. [`Error::Lost`] if the lock was lost
     /// before. In both cases the lock is not held any more.
+    ///
+    /// The report of a loss is false if a proxy or Deno's `fetch` has repeated the release on most
+    /// nodes without telling the client.
     pub async fn release(self) -> Result<(), Error> {
         let driver = &self.view.driver;
         let Some((valid_until, begun)) = driver.held_until() else {

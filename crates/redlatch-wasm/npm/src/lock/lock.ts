@@ -144,7 +144,9 @@ export class Lock {
      * result.
      *
      * Rejects with `UnconfirmedError` if too few nodes replied, and with `LostError` if the lock
-     * was lost before. The lock is not held any more in either case, and the process may exit.
+     * was lost before. The lock is not held any more in either case, and the process may exit. The
+     * `LostError` is false if a proxy, a Redis library or Deno's `fetch` has repeated the release
+     * on most nodes without telling the client.
      *
      * Await it before `process.exit`. If Redis cannot reply to a client that has disconnected, it
      * drops the commands that it has not read yet, so their locks stay until they expire.

@@ -38,6 +38,10 @@ export type Outcome<T> =
  *
  * Rejects with `LostError` if the lock was lost before `work` was done, and with `BlockedError` if
  * the job is not known to be done or to have a living winner.
+ *
+ * An overloaded client queues the call for at most `(keep + wait) / 2`, and then rejects with
+ * `OverloadedError`. A call that began after `keep` would run the job again, so this leaves half of
+ * the time beyond `wait` for late callers.
  */
 export async function once<T>(
     redlatch: Client,

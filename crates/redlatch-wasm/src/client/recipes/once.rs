@@ -37,6 +37,10 @@ impl Redlatch {
     /// calls later runs the job. If the program crashes, no replica runs the job until
     /// [`Options::recover_after`] or `keep` has elapsed.
     ///
+    /// An overloaded client queues the call for at most `(keep + wait) / 2`, and then fails with
+    /// [`Error::Overloaded`]. A call that began after `keep` would run the job again, so this
+    /// leaves half of the time beyond `wait` for late callers.
+    ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
     /// # fn main() -> Done { run(async |redlatch| {
