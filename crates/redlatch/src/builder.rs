@@ -171,6 +171,15 @@ impl Builder {
     /// primary that is down. It wins by rule 1, and blocks locking for 3 s, until rule 2 overrules
     /// it. It also blocks new clients for as long as the other sentinels are not a majority.
     ///
+    /// # Clusters
+    ///
+    /// A cluster may announce IP addresses that its certificate lacks, as Azure's do. If such an
+    /// address belongs to the host in your URL, the client verifies that host's name. Other servers
+    /// need certificates for their announced addresses.
+    ///
+    /// If a primary is lost, the other shards can stall until the failover, because redis-rs waits
+    /// for that primary whenever it reads the slots again.
+    ///
     /// # Example
     ///
     /// ```

@@ -103,7 +103,9 @@
 //!   enabled too, your own `ClientConfig::builder()` would panic. Call `install_default` on your
 //!   provider first.
 //! - `cluster`: `redis+cluster://` URLs, for a Redis Cluster as one node.
-//! - `tracing`: a span for each lock, and events for locks and connections.
+//! - `tracing`: a span for each lock, and events for locks and connections. Losses, missed
+//!   renewals, failing nodes and diagnostics are warnings. Acquires, retries, releases and
+//!   connections have the level `debug`, and extensions `trace`.
 //! - `metrics-0_25`: counters, gauges and histograms for version 0.25 of the `metrics` crate.
 //! - `metrics`: the same for version 0.24.
 //! - `serde`: serializes [`LeaseParts`].

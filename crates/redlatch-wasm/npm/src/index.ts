@@ -19,6 +19,9 @@ export * from "./exports.js";
  * that has restarted, the release reports no loss. In a Worker, a connection that the peer has
  * closed is replaced within the call; on an unresponsive connection, the command times out.
  *
+ * With these libraries, and in a browser, a call can also fail on a connection that has died while
+ * idle. A script that exits after its release then leaves the lock for its ttl.
+ *
  * When a connection of a Worker, Upstash or Webdis breaks, the client retries its commands once,
  * immediately. If the second connection breaks too, the client stops retrying until the node has
  * replied, so a node that is down does not double a Worker's requests. A custom `fetch` must

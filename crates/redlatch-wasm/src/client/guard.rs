@@ -173,6 +173,10 @@ impl Guard {
     /// Queries the nodes to confirm that they still have the lock, and returns its remaining
     /// validity. If a majority lacks one of its resources, the lock is lost.
     ///
+    /// For a reader, the check confirms only that some reader holds the lock;
+    /// [`extend`](Self::extend) confirms that you do. If the platform sets its clock back, the
+    /// client notices the lock's expiry that much too late.
+    ///
     /// Outside a Worker, the clock can be trusted, so the check queries once. A Worker's clock is
     /// frozen during a computation, and then catches up one timer at a time. A timeout can thus
     /// fire before any node could reply, while the lease still looks valid. So in a Worker, the

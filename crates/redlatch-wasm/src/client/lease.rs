@@ -50,6 +50,9 @@ impl Redlatch {
     /// with [`Guard::extend`]. The wall clocks of both machines must agree to within the allowance
     /// for drift. Adopting subtracts that allowance from the lease a second time.
     ///
+    /// **Dropping the guard releases the lock**, also when `?` leaves a workflow's step early. If a
+    /// retry needs the lock, call [`Guard::hand_over`] before you return the error.
+    ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
     /// # fn main() -> Done { run(async |redlatch| {

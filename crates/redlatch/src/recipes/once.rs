@@ -24,6 +24,9 @@ impl Redlatch {
     /// 5 s. After 15 s without one, the call fails, so that a crashed job is not lost in silence.
     /// With a wait of zero or one attempt, the call skips a running job immediately.
     ///
+    /// When a wait ends, a sign from its last 15 s counts. If an ordinary lock has the run's name,
+    /// replicas mistake it for the running job.
+    ///
     /// With [`Options::wait`], it first waits until the job is done or the wait has elapsed. If it
     /// has no wait and meets an outage, it retries for 10 s or half of `keep`, whichever is less.
     ///

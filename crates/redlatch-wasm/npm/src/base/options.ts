@@ -92,6 +92,8 @@ export interface LockOptions {
      * Shares the lock on one resource with other readers. To write, release it and acquire it
      * again. A reader's fence is below every later writer's. While the nodes keep their data, a
      * reader's fence is at least the last writer's.
+     *
+     * Between a reader's release and its new acquire, another writer may get the lock.
      */
     readonly shared?: boolean;
     /**
@@ -99,6 +101,14 @@ export interface LockOptions {
      * did not reply in time. On Workers, pass `(work) => ctx.waitUntil(work)`, so that the work
      * continues after the response, and also if the caller of the Worker disconnects. If the
      * function throws, the client warns once, and works as it does without this option.
+     *
+     * For a lock without renewal, a release after a disconnect also needs `signal: request.signal`
+     * and the compatibility flag `enable_request_signal`. Do not give a global client the
+     * `waitUntil` of one request, which ends with that request.
+     *
+     * Cloudflare ends background work 30 s after the response. So a Worker retries a release on an
+     * unavailable minority for only 20 s, and those keys then expire. If the keys may block a
+     * majority, it retries for as long as it can.
      */
     readonly waitUntil?: (work: Promise<void>) => void;
     /**
@@ -116,6 +126,8 @@ export interface JobOptions extends LockOptions {
     /**
      * How soon a job whose client has died may run again, in ms. Default: after `keep`. It must be
      * at least 10 s, and at most `restartGuard`; `keep` may then be longer than the guard.
+     *
+     * A job may take longer than this, because its lock is renewed.
      */
     readonly recoverAfter?: number;
 }

@@ -28,6 +28,9 @@ export interface ConnectOptions extends ClientOptions {
      *
      * Pass a list if each binding leads to one server, as a VPC service for REST does, and give the
      * addresses different hosts. Two bindings never share a connection.
+     *
+     * `undefined` means no binding, so if you misspell the binding's name, the client connects
+     * directly.
      */
     readonly binding?: Binding | readonly (Binding | undefined)[] | undefined;
     /**

@@ -14,11 +14,14 @@ export interface Settings {
      * delay below a quarter of `retryDelay`.
      */
     readonly retryJitter: number;
-    /** `using` requires a duration at least 100 ms longer than this. */
+    /**
+     * `using` requires a duration at least 100 ms longer than this. It extends after a third of the
+     * duration, whatever this setting is.
+     */
     readonly automaticExtensionThreshold: number;
     /**
      * How long a server may take to reply. By default, a single server gets half of the lock's
-     * duration, up to 5 s. With several servers, each gets a tenth of the duration, up to 500 ms.
+     * duration, up to 5 s. With several servers, each gets a tenth of it, between 50 and 500 ms.
      */
     readonly nodeTimeout?: number;
 }

@@ -97,6 +97,10 @@ export class Lock {
      * majority lacks one of its resources. The call rejects if the lock was released, or if the
      * loss was known before, as in a second check.
      *
+     * For a reader, the check confirms only that some reader holds the lock; `extend` confirms that
+     * you do. If the platform sets its clock back, the client notices the lock's expiry that much
+     * too late.
+     *
      * Outside a Worker, the clock can be trusted, so the check queries the nodes once. A Worker's
      * clock is frozen during a computation, and then catches up one timer at a time. A timeout can
      * thus fire before any node could reply, while the lease still looks valid. So in a Worker, the

@@ -19,6 +19,12 @@ export interface BunRedisLike {
 /**
  * Creates a node from Bun's `RedisClient`. The client hides its `url`, so pass that as well: see
  * {@link Node.address}.
+ *
+ * Send `PING` every 30 s to notice a dead connection. Set `maxRetries: 2 ** 32 - 1`, or Bun stops
+ * reconnecting after an outage of half a minute. After a failover, close the client and reconnect.
+ *
+ * Choose the database in the path of the URL, not with `SELECT`. Bun ignores `?db=3`, also in
+ * `redis+unix:///PATH?db=3`.
  */
 export function bunRedis(
     client: BunRedisLike,

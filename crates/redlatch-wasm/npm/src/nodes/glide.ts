@@ -18,7 +18,12 @@ export interface GlideLike {
     customCommand(args: string[]): Promise<unknown>;
 }
 
-/** Creates a node from a Valkey `GlideClient` and the configuration that it was created with. */
+/**
+ * Creates a node from a Valkey `GlideClient` and the configuration that it was created with.
+ *
+ * Send `PING` every 30 s to notice a dead connection. After a failover, close the client and
+ * reconnect.
+ */
 export function glide(client: GlideLike, configuration: object, name?: string): Node {
     if (!client.customCommand) refuseLibrary("glide", client);
 

@@ -66,6 +66,26 @@ interface Options {
  * To notice a restart of the server, the node sends two `INFO` commands on each connection of a
  * client that is not a cluster. A holder learns of the restart only when ioredis has reconnected,
  * and has a second to stop. So let `retryStrategy` return at most 250 ms.
+ *
+ * The connection that `socketTimeout` has replaced can still deliver a late acquire, which blocks
+ * the lock for its ttl.
+ *
+ * With Sentinel, set `sentinelCommandTimeout`, or a hung sentinel blocks ioredis forever. Leave
+ * `failoverDetector` off, because with that option ioredis can close for good. Whenever ioredis
+ * connects, it believes the first sentinel that replies, for up to a second.
+ *
+ * In a cluster, ioredis 5 can end the process with an unhandled rejection, if you lock in the first
+ * slot that moves to a new server.
+ *
+ * The node cannot detect that it locks in the wrong database. That happens in these cases:
+ *
+ * - A cluster client ignores the database in a URL, and the option `db`. Set `redisOptions.db`.
+ * - A path such as `/1` overrides the option `db`. For `redis://HOST//3`, ioredis reports an error,
+ *   but can lock in database 0.
+ * - `duplicate()` copies the options, but forgets `select()`.
+ * - A reconnect can forget `call("SELECT", …)`, and credentials that are not in the options.
+ * - If the user lacks `+select`, ioredis only emits `error`, and can lock in database 0.
+ * - After a change of database, renewals and releases miss their keys.
  */
 export function ioredis(client: IoredisLike | Ioredis4, name?: string): Node {
     const redis = client as IoredisLike;

@@ -22,7 +22,20 @@ type NodeRedisRouter = { masters: unknown } | { commandOptions: unknown };
  *
  * Only the node of a plain client notices a restart of the server, with two `INFO` commands on each
  * connection. A holder learns of the restart only when node-redis has reconnected, and has a second
- * to stop. So let `reconnectStrategy` return at most 250 ms.
+ * to stop. So let `socket.reconnectStrategy` return at most 250 ms.
+ *
+ * Set `pingInterval: 30_000` to notice a dead connection, and listen for `error`, or the process
+ * exits. After a failover, close the client and reconnect. In a cluster, node-redis 5 does not
+ * recover from a primary's crash. Version 6 does, unless the primary hangs or its address moves.
+ *
+ * The node cannot detect that it locks in the wrong database. That happens in these cases:
+ *
+ * - A cluster client ignores the database in a URL. Set `defaults.database`.
+ * - A path such as `/1` overrides the option `database`.
+ * - `duplicate()` copies the options, but forgets `select()`.
+ * - A reconnect can forget a raw `SELECT`, and credentials that are not in the options.
+ * - If the user lacks `+select`, node-redis only emits `error`, and can lock in database 0.
+ * - After a change of database, renewals and releases miss their keys.
  */
 export function nodeRedis(client: NodeRedisLike | NodeRedisRouter, name?: string): Node {
     checkNodeRedis(client);

@@ -28,7 +28,11 @@ export type Outcome<T> =
  * After 15 s without one, the call fails, so that a crashed job is not lost in silence. With
  * `wait: 0` or `maxAttempts: 1`, the call skips a running job immediately. A living winner shows no
  * life while it blocks its event loop, or has extended its lock beyond the ttl. Over REST in a
- * Worker, it shows life every 10 s, and only until that has cost 12 requests.
+ * Worker, it shows life every 10 s, and only until that has cost 12 requests. After that, it
+ * renews only after a third of `recoverAfter`.
+ *
+ * When a wait ends, a sign from its last 15 s counts. If an ordinary lock has the run's name,
+ * replicas mistake it for the running job.
  *
  * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember the
  * run for `keep` ms, so make `keep` longer than a replica can be late, including its `wait`. If

@@ -48,6 +48,9 @@ const CALL_ENDED = "the call is over";
  * At most N holders at a time, each with a fence. Each permit is a lock, such as `exports#1`. All
  * clients must use the same number of permits.
  *
+ * Waiters have no strict order: with a few more workers than permits, or on a budget of requests,
+ * new calls can overtake a waiter until its wait ends.
+ *
  * A waiter finds a free permit by reading all permits with one `MGET`. If the ACL denies `MGET`, or
  * if the name has no hash tag on a Redis Cluster, the waiter instead tries all permits once a
  * second.

@@ -23,6 +23,9 @@ impl Redlatch {
     /// 5 s. After 15 s without one, the call fails, so that a crashed job is not lost in silence.
     /// With a wait of zero or one attempt, the call skips a running job immediately.
     ///
+    /// When a wait ends, a sign from its last 15 s counts. If an ordinary lock has the run's name,
+    /// replicas mistake it for the running job.
+    ///
     /// Over REST in a Worker, a winner shows life every 10 s, and only until that has cost 12
     /// requests. Calls that come later can fail beside a living winner.
     ///

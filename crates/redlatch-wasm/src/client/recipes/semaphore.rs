@@ -22,7 +22,8 @@ use crate::nodes::{Purpose, Value};
 ///
 /// Use it to limit concurrency across processes, for example to three exports at a time.
 ///
-/// Each permit is a lock, such as `exports#1`.
+/// Each permit is a lock, such as `exports#1`. Waiters have no strict order: with a few more
+/// workers than permits, or on a budget, new calls can overtake a waiter until its wait ends.
 ///
 /// A waiter finds a free permit by reading all permits with one `MGET`. If the ACL denies `MGET`,
 /// or if the name has no hash tag on a Redis Cluster, the waiter instead tries all permits once a
