@@ -42,7 +42,7 @@ solver z3 looks for a state and a step that contradict this. Then each assumptio
 | probation ends only with an extension that a majority has accepted | the core (R22) |
 | that extension began after the node showed the token | the core (R22) |
 | no acquire lands after the grant, and no repair after its node has shown the token | the network |
-| no node is on probation at a hand-over | not ensured: a lease does not list such nodes |
+| no node is on probation at a hand-over | not ensured: the adopter continues the probation, which only the model checks |
 | no extension begins during a revocation's last look at the nodes | timing: `revoke` looks again at free nodes until none has the token |
 
 One holder and fences need none of the last three: there, a repair may land at any time, and repeatedly.
