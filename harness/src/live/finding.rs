@@ -213,7 +213,6 @@ impl Finding {
     }
 
     /// Returns `true` if the finding shows only an effect, and not the client's mistake itself.
-    #[cfg(feature = "cli")]
     pub(crate) fn is_symptom(&self) -> bool {
         // The wall clock is only the likely explanation of what the workload has shown.
         matches!(self.cause, None | Some(Cause::WallClock)) && self.problem != Problem::Crash
@@ -239,6 +238,30 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.problem, self.story())
     }
+}
+
+/// A group of findings of the same kind. Reports describe only one of them, because a broken lock
+/// repeats its mistake many times.
+pub(crate) struct Group<'a> {
+    pub(crate) example: &'a Finding,
+    /// The times of the other findings.
+    pub(crate) repeats: Vec<Duration>,
+}
+
+/// Groups the findings, with causes before their symptoms.
+pub(crate) fn group_by_kind<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<Group<'a>> {
+    let kind = |found: &'a Finding| (found.problem, found.invariant, &found.cause);
+
+    let mut groups: Vec<Group<'a>> = Vec::new();
+    for found in findings {
+        match groups.iter_mut().find(|group| kind(group.example) == kind(found)) {
+            Some(group) => group.repeats.push(found.at),
+            None => groups.push(Group { example: found, repeats: Vec::new() }),
+        }
+    }
+
+    groups.sort_by_key(|group| group.example.is_symptom());
+    groups
 }
 
 /// A check that a run could not make.

@@ -34,7 +34,8 @@ pub(crate) fn remove(text: &str) -> String {
 }
 
 pub(crate) fn remove_from_case(case: &mut Case) {
-    if let Some(violation) = &mut case.violation {
+    let examples = case.problems.iter_mut().map(|problem| &mut problem.example);
+    for violation in case.violation.iter_mut().chain(examples) {
         violation.story = remove(&violation.story);
     }
     case.proven = case.proven.as_deref().map(remove);

@@ -56,6 +56,10 @@ fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
         let run = simulate(&Sessions::default(), &[], &plan, Scale::ONE).unwrap();
         let is_shown = run.warnings().any(|it| it.problem == Problem::NoMajority);
         assert!(is_shown && run.violations().count() == 0, "{} {}", plan.scenario, plan.seed);
+
+        let problems = run.case(String::new()).problems;
+        let reported: usize = problems.iter().map(|problem| 1 + problem.repeats.len()).sum();
+        assert_eq!(reported, run.warnings().count(), "the timeline has every finding");
     }
 }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::check::Violation;
+use crate::clock::TrueTime;
 use crate::history::{History, Process};
 use crate::plan::fault::Effect;
 use crate::plan::{self, FaultKind, Plan, Target};
@@ -36,6 +37,8 @@ pub struct Case {
     pub axis: Axis,
     /// The violation; `None` if no invariant was violated.
     pub violation: Option<Violation>,
+    /// All problems of a run that continues after its violation, including that violation.
+    pub problems: Vec<Occurrences>,
     /// The headline of a report without a violation.
     pub proven: Option<String>,
     /// The steps in sentences, for runs whose history is missing or harder to read.
@@ -64,6 +67,19 @@ impl Case {
             ..Self::default()
         }
     }
+}
+
+/// All occurrences of one kind of problem in a run.
+#[derive(Clone, Debug)]
+pub struct Occurrences {
+    /// The name of the problem, such as "two holders".
+    pub name: &'static str,
+    /// Whether the problem is only a warning.
+    pub is_warning: bool,
+    /// The occurrence that the report describes.
+    pub example: Violation,
+    /// The times of the other occurrences.
+    pub repeats: Vec<TrueTime>,
 }
 
 /// The unit of time in a history.

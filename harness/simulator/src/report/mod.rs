@@ -28,5 +28,5 @@ pub(crate) mod junit;
 pub(crate) mod page;
 
 pub use crate::plan::fault::Effect;
-pub use case::{Axis, Case, Fault, Shape};
+pub use case::{Axis, Case, Fault, Occurrences, Shape};
 pub use page::timeline_html;

@@ -6,7 +6,8 @@
 use serde_json::json;
 
 use super::excerpt::Excerpt;
-use super::{Axis, Case, Effect, Fault};
+use super::{Axis, Case, Effect, Fault, Occurrences};
+use crate::check::Violation;
 
 /// The maximum size of a page. Only events are dropped to fit, so a page with very long strings can
 /// exceed the limit.
@@ -67,16 +68,6 @@ fn json(case: &Case, max_bytes: usize) -> String {
 /// Returns everything except the events, as the members of a JSON object.
 fn metadata(case: &Case, excerpt: &Excerpt) -> String {
     let shape = &case.shape;
-    let violation = case.violation.as_ref().map(|violation| {
-        json!({
-            "invariant": violation.invariant.to_string(),
-            "rule": violation.invariant.rule(),
-            "time_ns": violation.time,
-            "client": violation.client,
-            "story": violation.story,
-        })
-    });
-
     let report = json!({
         "tier": case.tier,
         "title": case.title,
@@ -94,7 +85,8 @@ fn metadata(case: &Case, excerpt: &Excerpt) -> String {
             Axis::Time => "time",
             Axis::Steps => "steps",
         },
-        "violation": violation,
+        "violation": case.violation.as_ref().map(violation_json),
+        "problems": case.problems.iter().map(problem_json).collect::<Vec<_>>(),
         "story": case.story,
         // The number of leading events that only provide context: the state before the window that
         // the page shows.
@@ -105,6 +97,25 @@ fn metadata(case: &Case, excerpt: &Excerpt) -> String {
     // Strip the braces, so that the caller can add the events.
     let object = report.to_string();
     object[1..object.len() - 1].to_owned()
+}
+
+fn violation_json(violation: &Violation) -> serde_json::Value {
+    json!({
+        "invariant": violation.invariant.to_string(),
+        "rule": violation.invariant.rule(),
+        "time_ns": violation.time,
+        "client": violation.client,
+        "story": violation.story,
+    })
+}
+
+fn problem_json(problem: &Occurrences) -> serde_json::Value {
+    json!({
+        "name": problem.name,
+        "is_warning": problem.is_warning,
+        "example": violation_json(&problem.example),
+        "repeats": problem.repeats,
+    })
 }
 
 fn fault_json(fault: &Fault) -> serde_json::Value {

@@ -100,6 +100,49 @@ const checks = {
     assert.equal(silent, 0);
   },
 
+  async reports(page) {
+    await page.click("#all");
+    assert.deepEqual(await page.locator("#problems li").allTextContents(), [
+      "update lost (I7 resource), 1 time: 520.0 msc0 wrote late",
+      "two holders (I2 mutex, a warning), 3 times: 110.0 ms210.0 ms310.0 msc1 was granted r0 too early",
+    ]);
+    assert.deepEqual(await page.locator("#steps .bad i").allTextContents(), ["110.0 ms", "210.0 ms", "310.0 ms", "520.0 ms"]);
+    assert.equal(await page.locator("#picture .finding").count(), 3);
+    assert.equal(await page.locator("#picture g:has(> .meeting)").count(), 3, "the judge counts three overlaps");
+    assert.match(await text(page, "#part"), /^Not marked: 1 overlap of up to 20 ms/);
+
+    await press(page, ["+", "+", "+", "+", "+"]);
+    await page.locator("#problems button", { hasText: "110.0 ms" }).click();
+    assert.equal(await text(page, "#steps .here"), "110.0 mstwo holders: c1 was granted r0 too early");
+    assert.ok(await isInSight(page, "#picture .finding"));
+  },
+
+  async names(page) {
+    assert.equal(await text(page, "#headline"), "At 520.0 ms, c0 overwrote what c1 had written to r0 at 500.0 ms, without having read it");
+  },
+
+  async stays(page) {
+    await page.uncheck("#details");
+    await page.locator("#steps button").nth(60).click();
+    const place = async () => [await text(page, "#steps .here i"), await page.locator("#stage").evaluate((stage) => stage.scrollLeft)];
+    const top = async (selector) => (await box(page, selector)).top - (await box(page, "#steps ol")).top;
+    const [before, selectedTop] = [await place(), await top("#steps .here")];
+    for (const isChecked of [true, false]) {
+      await page.setChecked("#details", isChecked);
+      assert.deepEqual(await place(), before);
+      near(await top("#steps .here"), selectedTop, "the selected step");
+    }
+
+    // If the reader has scrolled away from the selection, the first visible step stays.
+    const first = page.locator("#steps li").nth(12);
+    await first.evaluate((step) => (step.parentNode.scrollTop = step.offsetTop - step.parentNode.offsetTop - 2));
+    const [time, firstTop] = [await first.locator("i").textContent(), await top("#steps li >> nth=12")];
+    await page.check("#details");
+    const tops = await page.locator("#steps li", { has: page.getByText(time, { exact: true }) }).evaluateAll((all) =>
+      all.map((step) => step.getBoundingClientRect().top - step.parentNode.getBoundingClientRect().top));
+    assert.ok(tops.some((own) => Math.abs(own - firstTop) < 2), `${time} is at ${tops}, not ${firstTop}`);
+  },
+
   async links(page) {
     const here = () => text(page, "#steps .here");
     await page.locator("#picture [data-event]", { hasText: "holds the lock" }).first().click({ force: true });
@@ -160,36 +203,36 @@ const checks = {
 
 /** What the page says about a history in which everything happens. */
 const EVERYTHING = [
-  "1.0 c0 asks for the lock; sends acquire c0.1/1 to n0, n1 (lost), n2, and n0 (again)",
-  "2.0 n0 accepts acquire c0.1/1; its key is c0.1/1 until 52.0 ms",
-  "2.0 n2 accepts acquire c0.1/1; its key is c0.1/1 until 52.0 ms; the reply to acquire is lost",
-  "3.0 n0 accepts acquire c0.1/1",
-  "3.0 c0 hears that n0 accepted acquire",
-  "4.0 c0 has no majority, and will try again",
-  "5.0 c0 gets the lock, fence …500 until 50.0 ms",
-  "6.0 c0 asks for more time",
-  "7.0 c0 has the lock until 60.0 ms now",
-  "8.0 c0 learns that the lock was not extended",
-  "9.0 r0 c0 reads, fence …500: accepted",
-  "10.0 r0 c0 writes, fence …500: accepted, and overwrites an update that it has not read",
-  "11.0 r0 c1 writes: rejected",
-  "12.0  fault: n1 crash, all lost",
-  "12.0 n1 crashes",
-  "13.0  fault: c1 pause",
-  "14.0 n0 its clock jumps by 20.0 ms",
-  "20.0 n1 is back",
-  "20.0  over: n1 crash, all lost",
-  "21.0 n1 may have lost keys, and does not vote until 40.0 ms",
-  "22.0 n2 its key is c1.1/1 until 70.0 ms",
-  "25.0  over: c1 pause",
-  "26.0 c0 learns that the lock is lost",
-  "27.0 c0 hears that n0 accepted acquire",
-  "28.0 c1 asks for the lock",
-  "29.0 c1 crashes",
-  "30.0 c1 is back",
-  "31.0  all faults are over: from now on, everyone must get the lock",
-  "60.0 c1 releases the lock",
-  "61.0 c1 knows that a majority released it",
+  "1.0 ms c0 asks for the lock; sends acquire c0.1/1 to n0, n1 (lost), n2, and n0 (again)",
+  "2.0 ms n0 accepts acquire c0.1/1; its key is c0.1/1 until 52.0 ms",
+  "2.0 ms n2 accepts acquire c0.1/1; its key is c0.1/1 until 52.0 ms; the reply to acquire is lost",
+  "3.0 ms n0 accepts acquire c0.1/1",
+  "3.0 ms c0 hears that n0 accepted acquire",
+  "4.0 ms c0 has no majority, and will try again",
+  "5.0 ms c0 gets the lock, fence …500 until 50.0 ms",
+  "6.0 ms c0 asks for more time",
+  "7.0 ms c0 has the lock until 60.0 ms now",
+  "8.0 ms c0 learns that the lock was not extended",
+  "9.0 ms r0 c0 reads, fence …500: accepted",
+  "10.0 ms r0 c0 writes, fence …500: accepted, and overwrites an update that it has not read",
+  "11.0 ms r0 c1 writes: rejected",
+  "12.0 ms  fault: n1 crash, all lost",
+  "12.0 ms n1 crashes",
+  "13.0 ms  fault: c1 pause",
+  "14.0 ms n0 its clock jumps by 20.0 ms",
+  "20.0 ms n1 is back",
+  "20.0 ms  over: n1 crash, all lost",
+  "21.0 ms n1 may have lost keys, and does not vote until 40.0 ms",
+  "22.0 ms n2 its key is c1.1/1 until 70.0 ms",
+  "25.0 ms  over: c1 pause",
+  "26.0 ms c0 learns that the lock is lost",
+  "27.0 ms c0 hears that n0 accepted acquire",
+  "28.0 ms c1 asks for the lock",
+  "29.0 ms c1 crashes",
+  "30.0 ms c1 is back",
+  "31.0 ms  all faults are over: from now on, everyone must get the lock",
+  "60.0 ms c1 releases the lock",
+  "61.0 ms c1 knows that a majority released it",
 ];
 
 async function attempt(browser, name, file) {

@@ -10,7 +10,7 @@ use redlatch_simulator::report::{Case, timeline_html};
 
 use crate::folder;
 use crate::page::evil_case;
-use crate::stories::{everything, long, unbacked, untimed};
+use crate::stories::{everything, long, short_overlaps, unbacked, untimed};
 
 /// The folder in which `just setup` installs the Node.js modules.
 const MODULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/browser");
@@ -75,6 +75,18 @@ fn the_picture_zooms_and_scrolls_and_finds_the_violation_again() {
 #[ignore = "needs Chromium"]
 fn every_event_is_told_in_words_and_linked_with_the_picture() {
     browser(&[("tells", everything()), ("links", unbacked()), ("replaces", unbacked())]);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_page_shows_every_problem_and_names_both_clients_of_a_lost_write() {
+    browser(&[("reports", short_overlaps()), ("names", short_overlaps())]);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn details_keep_the_place_of_the_reader() {
+    browser(&[("stays", long(100))]);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use redlatch_simulator::check::{Invariant, Violation};
 use redlatch_simulator::history::{History, Process, ReplyKind, RequestKind, TokenName, What};
 use redlatch_simulator::internal::STEP;
 use redlatch_simulator::plan::{Plan, Profile};
-use redlatch_simulator::report::{Axis, Case, Effect, Fault, Shape};
+use redlatch_simulator::report::{Axis, Case, Effect, Fault, Occurrences, Shape};
 
 /// One millisecond, in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
@@ -113,6 +113,49 @@ pub(crate) fn unbacked() -> Case {
                 "c1 believes until 412.000 ms that it holds c1.1/1, but only 1 of 3 nodes back it"
                     .to_owned(),
         }),
+        ..Case::default()
+    }
+}
+
+/// Returns a live run with four overlaps of 5 ms and a lost write. The judge counts the first three
+/// overlaps.
+pub(crate) fn short_overlaps() -> Case {
+    let mut story = Story::new();
+    for start in [100, 200, 300, 400].map(|millis| millis * MS) {
+        story.client(start, 0, What::Granted { token: C0, fence: 0, until: start + 90 * MS });
+        story.client(start + 10 * MS, 1, What::Granted { token: C1, fence: 0, until: u64::MAX });
+        story.client(start + 15 * MS, 0, What::Release).client(start + 50 * MS, 1, What::Release);
+    }
+    for (millis, client, lost_update) in [(500, 1, false), (520, 0, true)] {
+        let write = What::Written { client, fence: 0, accepted: true, value: 1, lost_update };
+        story.note(millis * MS, Process::Resource(0), write);
+    }
+
+    let violation = |invariant, millis: u64, client, story: &str| Violation {
+        invariant,
+        time: millis * MS,
+        client: Some(client),
+        story: story.to_owned(),
+    };
+    let lost_write = violation(Invariant::Resource, 520, 0, "c0 wrote late");
+    let overlaps = Occurrences {
+        name: "two holders",
+        is_warning: true,
+        example: violation(Invariant::Mutex, 110, 1, "c1 was granted r0 too early"),
+        repeats: vec![210 * MS, 310 * MS],
+    };
+    let lost_writes = Occurrences {
+        name: "update lost",
+        is_warning: false,
+        example: lost_write.clone(),
+        repeats: Vec::new(),
+    };
+    Case {
+        tier: "live".to_owned(),
+        shape: shape(0, 2),
+        history: story.history,
+        violation: Some(lost_write),
+        problems: vec![lost_writes, overlaps],
         ..Case::default()
     }
 }

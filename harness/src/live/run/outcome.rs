@@ -6,13 +6,13 @@ use std::time::Duration;
 use crate::check::{Invariant, Violation};
 use crate::history::{Event, History};
 use crate::live::adapter::Hello;
-use crate::live::finding::{Blame, Finding, Skipped};
+use crate::live::finding::{Blame, Finding, Group, Skipped, group_by_kind};
 use crate::live::judge::Counts;
 use crate::live::plan::Plan;
 use crate::live::quotes;
 use crate::live::record::nanos;
 use crate::live::scale::Scale;
-use crate::report::{Case, Shape};
+use crate::report::{Case, Occurrences, Shape};
 
 /// The result of running a plan.
 #[derive(Debug)]
@@ -185,7 +185,7 @@ impl Run {
         self.skipped.clone()
     }
 
-    /// Builds the report, which illustrates one finding. `replay` is the command that repeats it.
+    /// Builds the report of all violations and warnings. `replay` is the command that repeats it.
     ///
     /// The report does not quote the client's errors or its stderr, which may contain secrets.
     #[must_use]
@@ -197,8 +197,12 @@ impl Run {
 
     pub(crate) fn case_with_quotes(&self, replay: String) -> Case {
         let main = main_finding(self.violations()).or_else(|| main_finding(self.warnings()));
-        // End the timeline one ttl after the finding. Later events do not help to explain it.
-        let timeline_end = main.map(|found| found.at + self.scale.plan(&self.plan).ttl());
+        let mut groups = group_by_kind(self.violations());
+        groups.extend(group_by_kind(self.warnings()));
+
+        // End the timeline one ttl after the last finding. Later events do not help to explain it.
+        let last = self.violations().chain(self.warnings()).map(|found| found.at).max();
+        let timeline_end = last.map(|at| at + self.scale.plan(&self.plan).ttl());
 
         let mut remarks = Vec::new();
         if let Verdict::Unknown(why) = self.verdict(Rigor::Strict) {
@@ -214,12 +218,8 @@ impl Run {
             shape: self.shape.clone(),
             plan: Some(self.plan.to_json_pretty()),
             history: history(self.events.clone(), timeline_end),
-            violation: main.map(|found| Violation {
-                invariant: found.invariant,
-                time: nanos(found.at),
-                client: found.client,
-                story: found.story(),
-            }),
+            violation: main.map(to_violation),
+            problems: groups.into_iter().map(to_occurrences).collect(),
             proven: (!remarks.is_empty()).then(|| remarks.join("\n")),
             replay,
             ..Case::default()
@@ -227,10 +227,28 @@ impl Run {
     }
 }
 
-/// Selects the finding that the report illustrates. If a lost key has led to two holders, both are
+/// Selects the finding that the timeline opens with. If a lost key has led to two holders, both are
 /// findings. Prefers the finding of two holders, because its timeline is easier to read.
 fn main_finding<'a>(findings: impl Iterator<Item = &'a Finding>) -> Option<&'a Finding> {
     findings.min_by_key(|found| found.invariant != Invariant::Mutex)
+}
+
+fn to_violation(found: &Finding) -> Violation {
+    Violation {
+        invariant: found.invariant,
+        time: nanos(found.at),
+        client: found.client,
+        story: found.story(),
+    }
+}
+
+fn to_occurrences(Group { example, repeats }: Group<'_>) -> Occurrences {
+    Occurrences {
+        name: example.problem.headline(),
+        is_warning: example.blame == Blame::Warning,
+        example: to_violation(example),
+        repeats: repeats.into_iter().map(nanos).collect(),
+    }
 }
 
 /// Sorts `events` into a history, and leaves out those after `until`.

@@ -2,13 +2,15 @@
 // what the nodes kept.
 //
 // A history is `{ events, nodes, clients, resources, majority }`. Events are those of
-// `history.jsonl`. The optional fields are `faults`, `violation`, `names` (such as
+// `history.jsonl`. The optional fields are `faults`, `violation`, `problems`, `names` (such as
 // `{ c0: "worker A" }`) and the others that `page.rs` writes.
 
 /** Times from here on mean "never". */
 const NEVER = 1e18;
 /** The model checker counts steps instead of time. Each step adds this much to `time_ns`. */
 const STEP = 1e6;
+/** How late a live run may record a lease, because it reads the client's reports from a pipe. */
+export const PIPE_DELAY = 20e6;
 
 /**
  * Returns how far a clock has jumped, given its previous state `clock` and its offset `ahead` from
@@ -146,7 +148,10 @@ export function read(history) {
     if (lease.isOpen && lease.to <= story.end) lease.how = "expires";
     lease.unbacked = unbacked(story, lease);
   }
-  story.meetings = meetings(leases).filter((meeting) => isCertain(history, meeting));
+  story.findings = findings(history);
+  const overlaps = meetings(leases);
+  story.meetings = overlaps.filter((meeting) => isCertain(story, meeting));
+  story.uncertainOverlaps = overlaps.length - story.meetings.length;
   story.focus = focus(story);
   story.to = Math.max(story.end, story.focus.to);
   story.fence = shortener([...leases, ...of("r").flatMap(({ accesses }) => accesses)].map(({ fence }) => fence));
@@ -201,12 +206,33 @@ function meetings(leases) {
 }
 
 /**
- * Returns whether an overlap of holders is real. In a live run, leases are read from a pipe, and so
- * recorded late. A short overlap then counts only if the judge's violation falls within it.
+ * Returns each occurrence of each problem. `isViolation` marks the one that the page opens with.
+ *
+ * @returns {{
+ *   time: number, name: string, invariant: string, text: string, isViolation: boolean
+ * }[]}
  */
-function isCertain({ tier, violation }, { from, to }) {
-  const PIPE = 20e6;
-  return tier !== "live" || to - from > PIPE || (from <= violation?.time_ns && violation.time_ns <= to);
+function findings({ violation, problems = [] }) {
+  const found = problems.flatMap(({ name, example, repeats }) => {
+    const { invariant, time_ns, story } = example;
+    const again = repeats.map((time) => ({ time, name, invariant, text: `${name}, again`, isViolation: false }));
+    return [{ time: time_ns, name, invariant, text: `${name}: ${story}`, isViolation: false }, ...again];
+  });
+  if (!violation) return found;
+
+  const { invariant, time_ns: time, story: text } = violation;
+  const own = found.find((finding) => finding.time === time && finding.invariant === invariant);
+  return [...found.filter((finding) => finding !== own), { time, name: invariant, invariant, text, isViolation: true }];
+}
+
+/**
+ * Returns whether an overlap of holders is real. In a live run, an overlap within `PIPE_DELAY`
+ * counts only if the judge has found it too.
+ */
+function isCertain({ history, findings }, { from, to }) {
+  if (history.tier !== "live" || to - from > PIPE_DELAY) return true;
+  const confirming = findings.filter(({ invariant, isViolation }) => isViolation || invariant === "I2 mutex");
+  return confirming.some(({ time }) => from <= time && time <= to);
 }
 
 /**
@@ -258,6 +284,31 @@ export const timeOf = ({ isSteps }, time) =>
   time >= NEVER ? "for ever" : isSteps ? `step ${Math.round(time / STEP)}` : `${(time / 1e6).toFixed(1)} ms`;
 export const lockOf = ({ resources }, resource) => (resources > 1 ? `r${resource}` : "the lock");
 
+/**
+ * Returns the page's headline. For a lost write, it names the overwritten client, which the judge's
+ * sentence does not.
+ *
+ * @returns {string}
+ */
+export function headlineOf(story) {
+  const { violation, proven } = story.history;
+  if (!violation) return proven?.split("\n\n")[0] ?? "Nothing is violated.";
+
+  const isViolation = (write) => write.lost_update && write.at === violation.time_ns && write.client === violation.client;
+  for (const { id, accesses } of Object.values(story.lanes)) {
+    const writes = accesses.filter((access) => access.isWrite && access.accepted);
+    const place = writes.findIndex(isViolation);
+    // The page of a long run may lack the earlier write.
+    if (place < 1) continue;
+
+    const [lost, late] = writes.slice(place - 1);
+    const name = ({ client }) => nameOf(story, `c${client}`);
+    const overwritten = `what ${name(lost)} had written to ${nameOf(story, id)} at ${timeOf(story, lost.at)}`;
+    return `At ${timeOf(story, late.at)}, ${name(late)} overwrote ${overwritten}, without having read it`;
+  }
+  return violation.story;
+}
+
 /** The kinds of event that show the protocol's inner steps. They are listed only with `details`. */
 const DETAILS = new Set(
   "retrying extend extended sent executed answer dropped key fence calls notified quarantined released clock read".split(" "),
@@ -270,7 +321,7 @@ const isDetail = (event) => DETAILS.has(event.f) || (event.f === "written" && ev
  */
 export function steps(story, { details = true } = {}) {
   const { history, from } = story;
-  const { events, violation, story: sentences = [] } = history;
+  const { events, story: sentences = [] } = history;
   const list = [];
   const add = (time, who, text, index, isFirst = false) => {
     const last = list.at(-1);
@@ -296,9 +347,9 @@ export function steps(story, { details = true } = {}) {
       if (text) add(event.time_ns, who, text, event.index, event.f === "executed");
     }
   }
-  if (violation) {
-    const place = list.findLastIndex((step) => step.time <= violation.time_ns) + 1;
-    list.splice(place, 0, { time: violation.time_ns, who: "", text: violation.story, index: -1, isViolation: true });
+  for (const { time, text, isViolation } of story.findings) {
+    const place = list.findLastIndex((step) => step.time <= time) + 1;
+    list.splice(place, 0, { time, who: "", text, index: -1, isFinding: true, isViolation });
   }
   return list;
 }

@@ -260,7 +260,7 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     arrows.push(tag("g", { "data-event": message.index }, tag("title", {}, escaped(tip)), ...parts));
   }
 
-  // Mark overlapping holders and the violation.
+  // Mark overlapping holders, the violation and the other findings.
   const flags = [];
   for (const { from: begin, to: end, holders, resource } of story.meetings.filter((meeting) => isSeen(meeting.from, meeting.to))) {
     const names = [...new Set(holders.map(({ client }) => nameOf(story, client)))];
@@ -279,6 +279,13 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
     const place = x(violation.time_ns);
     lines.push(tag("path", { class: "redline", d: `M${round(place)} 6V${bottom}` }));
     flags.push([place, violation.invariant]);
+  }
+  for (const { time: at, name, isViolation } of story.findings) {
+    // The page of a long run may lack the part with this finding.
+    if (isViolation || at < story.from || at > story.to || !isSeen(at, at)) continue;
+    const pointer = tag("path", { class: "red", d: `M${round(x(at))} ${HEAD + 2}l-4 -7h8z` });
+    marks.push(tag("g", { class: "finding" }, tag("title", {}, escaped(`${name}: ${time(at)}`)), pointer));
+    flags.push([x(at), name]);
   }
   const taken = [];
   for (const [place, text] of flags) {
