@@ -6,9 +6,11 @@ use std::time::Duration;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let redlatch = Redlatch::builder().node("redis://localhost").key_prefix("lock:").build()?;
+    let builder = Redlatch::builder().node("redis://localhost");
+    let redlatch = builder.key_prefix("lock:").build()?;
 
-    let result = redlatch.using("nightly-report", Duration::from_secs(30), async |lock| {
+    let ttl = Duration::from_secs(30);
+    let result = redlatch.using("nightly-report", ttl, async |lock| {
         if let Some(fence) = lock.fence() {
             writeln!(io::stdout(), "writing with fence {fence}")?;
         }

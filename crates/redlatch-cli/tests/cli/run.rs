@@ -29,8 +29,8 @@ fn the_command_runs_under_the_lock_and_its_lock_is_released() {
 #[test]
 fn the_command_in_the_quick_start_runs() {
     let cluster = Cluster::start(3);
-    let mut page = include_str!("../../../../docs/quick-start.md").lines();
-    let shown = page.find(|line| line.starts_with("redlatch run ")).expect("a command");
+    let page = include_str!("../../../../docs/quick-start.md").replace("\\\n", "");
+    let shown = page.lines().find(|line| line.starts_with("redlatch run ")).expect("a command");
     let script = shown.replacen("redlatch", REDLATCH, 1);
     let ended = ended(program("sh", &cluster.urls(), ["-c", &script])).with_code(0);
     let fence = ended.stdout.trim_end().strip_prefix("writing with fence ").expect("its output");

@@ -135,7 +135,7 @@ test("the cron lines for short periods skip an overlap in silence", async () => 
 test("the lines that install the npm package fail if its build fails", async () => {
     const npm = 'npm() { [ "$1" = pack ] && return 1; echo installed; }';
     for (const page of ["../README", "quick-start", "../examples/self-test/README"]) {
-        const [line] = /^.*npm pack .*$/m.exec(read(page));
+        const [line] = /^.*npm pack .*(\nnpm install .*)?$/m.exec(read(page));
         const { code, out } = await run("sh", ["-c", `${npm}; ${line}`]);
         assert.deepEqual([code === 0, out], [false, ""], page);
     }

@@ -27,7 +27,7 @@ programs.push(...frameworks.split("```js\n").slice(-2).map((rest) => rest.split(
 examples.push(...programs.map((code) => ({ kind: "node", code: preamble + code + end })));
 const [, quickStart] = readFileSync(fromRoot("docs/quick-start.md"), "utf8").split("## Node.js\n");
 /** The three statements of the quick start for Node.js. */
-const [importing, connecting, locking] = /```js\n([^]*?)```/.exec(quickStart)[1].split(/\n+/);
+const [importing, connecting, locking] = /```js\n([^]*?)```/.exec(quickStart)[1].split(/(?<=;)\n+/);
 const hosts = ["a.example.com", "b.example.com", "c.example.com"];
 let proxies;
 let pages;
