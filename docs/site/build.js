@@ -5,6 +5,7 @@ import { copyFileSync, existsSync, mkdirSync, readFileSync, rmSync, symlinkSync,
 import { basename, dirname, extname, join, posix } from "node:path";
 import { build } from "vitepress";
 import { sections } from "./pages.js";
+import { linkRepository } from "./repository.js";
 
 const root = join(import.meta.dirname, "../..");
 const staged = join(root, "target/site/pages");
@@ -32,6 +33,8 @@ function write(file, content) {
 function publish(link) {
     // A link to a folder shows its README.
     const file = existsSync(join(root, link, "README.md")) ? join(link, "README.md") : link;
+    // That file says how to build the playground. On the website, lead to the playground itself.
+    if (file === "docs/site/README.md") return "/index.md#break-it";
     if (pages.has(file)) return `/${pages.get(file)}`;
     if (!existsSync(join(root, file))) throw new Error(`${file} does not exist`);
     if ([".svg", ".png", ".json"].includes(extname(file))) {
@@ -126,6 +129,8 @@ symlinkSync(join(import.meta.dirname, "node_modules"), join(staged, "node_module
 mkdirSync(join(staged, "public"));
 copyFileSync(join(import.meta.dirname, "logo.svg"), join(staged, "public/logo.svg"));
 for (const [file, page] of pages) {
-    if (file !== COPY) write(page, onSite(file === "README.md" ? startPage() : read(file), file));
+    if (file === COPY) continue;
+    const text = file === "README.md" ? startPage() : read(file);
+    write(page, onSite(linkRepository(text, read("Cargo.toml")), file));
 }
 await build(import.meta.dirname);

@@ -4,7 +4,7 @@ export const sections = [
         text: "Quick start",
         pages: [
             { text: "Install", file: "docs/quick-start.md" },
-            { text: "Edge workers", link: "/quick-start#edge-workers" },
+            { text: "A first Worker", link: "/quick-start#edge-workers" },
             { text: "Rust", link: "/quick-start#rust" },
             { text: "Node.js", link: "/quick-start#node-js" },
             { text: "Shell", link: "/quick-start#shell" },

@@ -1,14 +1,16 @@
 // Opens every page of the built website in Chromium: `just test-stage test-site`. Pages must show
 // no errors, link to nothing that is missing, load nothing from other hosts, and fit on a phone.
 import assert from "node:assert/strict";
-import { existsSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { gzipSync } from "node:zlib";
 import { html, launch, serve } from "./browser.js";
+import { linkRepository } from "./repository.js";
 
 const PHONE = { width: 390, height: 844 };
+const LAPTOP = { width: 1280, height: 800 };
 
 let browser;
 
@@ -82,6 +84,49 @@ test("the search finds a page", async () => {
     await page.waitForURL(/nodes\.html#restart-guard$/);
     await page.close();
     close();
+});
+
+test("no code of the quick start is cut off on a laptop", async () => {
+    const { origin, close } = await serve(html);
+    const page = await browser.newPage({ viewport: LAPTOP });
+    await page.goto(`${origin}/quick-start.html`);
+    await untilReady(page);
+    const blocks = page.locator(".vp-doc pre");
+    const cutOff = () => blocks.evaluateAll((all) => all.filter((block) => block.scrollWidth > block.clientWidth).map((block) => block.textContent));
+    assert.deepEqual(await cutOff(), []);
+
+    // The canary.
+    await blocks.first().locator(".line").first().evaluate((line) => line.append("x".repeat(90)));
+    assert.equal((await cutOff()).length, 1);
+    await page.close();
+    close();
+});
+
+test("the menu leads to edge workers and the checklist, and the manual to the playground", async () => {
+    const { origin, close } = await serve(html);
+    const page = await browser.newPage({ viewport: LAPTOP });
+    const links = [
+        [".VPNavBarMenu", "Edge workers", "/edge.html"],
+        [".VPNavBarMenu", "Checklist", "/production.html"],
+        [".vp-doc", "playground", "/#break-it"],
+    ];
+    for (const [part, name, target] of links) {
+        await page.goto(`${origin}/how-it-works.html`);
+        await untilReady(page);
+        await page.locator(part).getByRole("link", { name }).click();
+        await page.waitForURL(origin + target);
+    }
+    await page.close();
+    close();
+});
+
+test("the install steps link to the repository, once it has an address", () => {
+    for (const file of ["../../README.md", "../quick-start.md"]) {
+        const text = readFileSync(join(import.meta.dirname, file), "utf8");
+        assert.equal(linkRepository(text, 'repository = "https://repository.example/redlatch"'), text);
+        const linked = linkRepository(text, 'repository = "https://git.test/redlatch"');
+        assert.match(linked, /lone \[this repository\]\(https:\/\/git\.test\/redlatch\)/, file);
+    }
 });
 
 /**

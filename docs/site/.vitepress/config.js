@@ -22,8 +22,9 @@ export default {
         sidebar,
         nav: [
             { text: "Quick start", link: "/quick-start" },
+            { text: "Edge workers", link: "/edge" },
             { text: "Recipes", link: "/recipes" },
-            { text: "Nodes", link: "/nodes" },
+            { text: "Checklist", link: "/production" },
             { text: "How it works", link: "/how-it-works" },
             { text: "Scorecard", link: "/scorecard" },
         ],
