@@ -342,7 +342,7 @@ test-plugin:
 
 [private]
 test-site:
-    {{ node_test }} docs/site/test.js
+    {{ node_test }} docs/site/test.js docs/site/playground.test.js
 
 [private]
 simulate-more: (sim "--first $(first_seed) --seeds 1000000") \

@@ -5,7 +5,6 @@ import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSy
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { gzipSync } from "node:zlib";
 import { html, launch, serve } from "./browser.js";
 import { linkRepository } from "./repository.js";
 
@@ -127,45 +126,6 @@ test("the install steps link to the repository, once it has an address", () => {
         const linked = linkRepository(text, 'repository = "https://git.test/redlatch"');
         assert.match(linked, /lone \[this repository\]\(https:\/\/git\.test\/redlatch\)/, file);
     }
-});
-
-/**
- * Opens the start page, plays the playground to its end, and returns what it shows of each lock.
- */
-async function openPlayground() {
-    const { origin, close } = await serve(html);
-    const page = await browser.newPage({ viewport: PHONE, reducedMotion: "reduce" });
-    const problems = [], bodies = [];
-    page.on("console", (message) => ["error", "warning"].includes(message.type()) && problems.push(message.text()));
-    page.on("pageerror", (error) => problems.push(String(error)));
-    page.on("request", (request) => /^http/.test(request.url()) && !request.url().startsWith(`${origin}/`) && problems.push(request.url()));
-    page.on("response", (response) => bodies.push(response.body()));
-    await page.goto(`${origin}/`);
-    const playground = page.locator(".playground");
-    await playground.locator(".pictures").scrollIntoViewIfNeeded();
-    await playground.locator(".timeline").first().waitFor();
-    const verdicts = () => playground.locator(".locks span").allTextContents();
-    return { page, playground, verdicts, problems, bodies, close };
-}
-
-test("the playground breaks a naive lock, and not Redlatch", async () => {
-    const { page, playground, verdicts, problems, bodies, close } = await openPlayground();
-    assert.deepEqual(await verdicts(), ["two holders, 1 update lost", "one holder at a time, 1 late write rejected"]);
-
-    const before = await playground.locator(".timeline").first().innerHTML();
-    await playground.getByRole("button", { name: "Crash node 3" }).click();
-    assert.notEqual(await playground.locator(".timeline").first().innerHTML(), before);
-
-    await playground.getByRole("button", { name: "Nodes lose their data" }).click();
-    await playground.getByRole("slider").press("End");
-    assert.deepEqual(await verdicts(), ["two holders, 1 update lost", "one holder at a time"]);
-
-    assert.deepEqual(problems, []);
-    // As a web server sends it.
-    const size = (await Promise.all(bodies)).reduce((sum, body) => sum + gzipSync(body).length, 0);
-    assert.ok(size > 100_000 && size < 500_000, `the start page has ${size} bytes`);
-    await page.close();
-    close();
 });
 
 test("a bad page is noticed", async () => {

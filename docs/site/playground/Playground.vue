@@ -1,75 +1,62 @@
 <!-- Five nodes and three clients in the reader's browser: the simulator runs as wasm, the harness's timeline draws what happens. -->
 <script setup>
+import { withBase } from "vitepress";
 import { computed, onMounted, onUnmounted, ref, shallowRef } from "vue";
-import { read } from "../../../harness/simulator/src/report/page/history.mjs";
 import { COLOURS, STYLE, draw, gutterOf } from "../../../harness/simulator/src/report/page/timeline.mjs";
 import { simulator } from "./simulator.js";
+import { FAULTS, LENGTH, MS, STORIES, storyOf } from "./stories.js";
+import { verdictOf } from "./verdict.js";
 
-const MS = 1e6;
-/** As in `src/lib.rs`. */
-const LENGTH = 7_000 * MS;
-const NAMES = { c0: "A", c1: "B", c2: "C", n0: "node 1", n1: "node 2", n2: "node 3", n3: "node 4", n4: "node 5", r0: "data" };
-const LOCKS = [{ name: "A naive lock", isNaive: true }, { name: "Redlatch", isNaive: false }];
-
-const pause = (client) => ({ target: { client }, kind: "pause", for_us: 2_500_000 });
-const crash = (node) => ({ target: { node }, kind: { crash: { keep: "nothing" } }, for_us: 150_000 });
-const setAhead = (node) => ({ target: { node }, kind: { jump: { by_us: 2_000_000 } }, for_us: 0 });
-const at = (ms, fault) => ({ ...fault, at_us: ms * 1_000 });
-const STORIES = [
-    { name: "A client is paused", seed: 212, faults: [at(1_200, pause(1))] },
-    { name: "Nodes lose their data", seed: 122, faults: [0, 1, 2, 3, 4].map((node) => at(600 + node * 300, crash(node))) },
-];
-const FAULTS = [
-    { name: "Pause client", targets: ["A", "B", "C"], fault: pause },
-    { name: "Crash node", targets: [1, 2, 3, 4, 5], fault: crash },
-    { name: "Clock +2 s", targets: [1, 2, 3, 4, 5], fault: setAhead },
+const LEGEND = [
+    ['<path class="wait s0" d="M4 9H18"/><circle class="f0" cx="4" cy="9" r="3"/><rect class="f0" x="18" y="1" width="18" height="16" rx="4"/>', "A client waits, then holds the lock"],
+    ['<rect class="key f0" y="3" width="18" height="12" rx="2"/><rect class="kept f1" x="20" y="3" width="16" height="12" rx="2"/>', "A node has its key; pale: for a waiter"],
+    ['<rect class="down" x="1" y="1" width="34" height="16" rx="4"/>', "Paused, or down"],
+    ['<rect class="fault" y="1" width="36" height="16" rx="3"/>', "A clock fault, or a node in quarantine"],
+    ['<circle class="f0" cx="18" cy="9" r="5"/>', "A write"],
+    ['<circle class="red" cx="8" cy="9" r="5"/><path class="redline" d="M22 4l10 10m0-10l-10 10"/>', "A lost update; a rejected write"],
+    ['<rect class="f0" width="36" height="11" rx="3"/><rect class="red" x="14" y="13" width="22" height="5"/>', "No majority has the holder's key"],
+    ['<rect class="meeting" x="1" y="1" width="34" height="16" rx="4"/>', "Two holders"],
 ];
 
 const pictures = ref();
 const plan = shallowRef(STORIES[0]);
-/** What became of the plan, for each of the locks. */
-const runs = shallowRef([]);
+const isGuarded = ref(false);
+const locks = computed(() => [
+    { name: "A naive lock", isNaive: true, isGuarded: false },
+    { name: "Redlatch", isNaive: false, isGuarded: isGuarded.value },
+]);
+/** The index of the lock whose picture a narrow screen shows. */
+const shown = ref(0);
 const width = ref(0);
 const now = ref(0);
 const isPlaying = ref(false);
-const shown = shallowRef(LOCKS[0]);
-let simulate, frame;
+/** Unset until the module has loaded. */
+const simulate = shallowRef();
+const hasFailed = ref(false);
+let frame;
 
-/** Time runs evenly, and fences are counted. */
-function storyOf(history) {
-    for (const fault of history.faults) fault.text = fault.text.replace(/^n\d/, (node) => NAMES[node]);
-    const story = read({ ...history, names: NAMES });
-    const fences = [...new Set(story.leases.map(({ fence }) => fence))].sort((a, b) => a - b);
-    const share = (time) => Math.min(1, Math.max(0, time / LENGTH));
-    story.end = LENGTH;
-    story.fence = (fence) => `#${fences.indexOf(fence) + 1}`;
-    // A crash and a pause are seen where they happen.
-    story.faults = story.faults.filter(({ text }) => text.includes("clock"));
-    story.scale = { gaps: [], pace: 1 / LENGTH, place: share, time: (place) => place * LENGTH };
-    return story;
-}
-async function run(next) {
-    plan.value = next;
-    simulate ??= await simulator();
-    runs.value = LOCKS.map(({ isNaive }) => storyOf(simulate(next.seed, isNaive, next.faults)));
-}
+/** What became of the plan, for each of the locks. */
+const runs = computed(() => (simulate.value ? locks.value.map((lock) => storyOf(simulate.value(plan.value, lock))) : []));
 const drawn = computed(() => runs.value.map((story) => width.value && draw(story, { width: width.value, details: false })));
 const gutter = computed(() => (runs.value[0] ? gutterOf(runs.value[0]) : 0));
+const verdicts = computed(() => runs.value.map((story, index) => verdictOf(story, locks.value[index], now.value)));
 
-const counted = (count, one, many) => `${count} ${count === 1 ? one : many}`;
-/** What has gone wrong so far, and what has not. */
-const verdicts = computed(() => runs.value.map(({ meetings, lanes }) => {
-    const writes = lanes.r0.accesses.filter((write) => write.at <= now.value);
-    const lost = writes.filter((write) => write.lost_update).length, rejected = writes.filter((write) => !write.accepted).length;
-    const hadTwo = meetings.some(({ from }) => from <= now.value);
-    const facts = [
-        hadTwo ? "two holders" : "one holder at a time",
-        lost && counted(lost, "update lost", "updates lost"),
-        rejected && counted(rejected, "late write rejected", "late writes rejected"),
-    ];
-    return { isBad: hadTwo || lost > 0, text: facts.filter(Boolean).join(", ") };
-}));
-
+async function load() {
+    try {
+        simulate.value = await simulator();
+    } catch {
+        hasFailed.value = true;
+        return;
+    }
+    playFrom(0);
+}
+/** With reduced motion, shows the end at once. */
+function playFrom(time) {
+    stop();
+    const isStill = matchMedia("(prefers-reduced-motion: reduce)").matches;
+    now.value = isStill ? LENGTH : time;
+    if (!isStill) play();
+}
 function play() {
     cancelAnimationFrame(frame);
     isPlaying.value = true;
@@ -91,17 +78,19 @@ function toggle() {
     if (now.value === LENGTH) now.value = 0;
     play();
 }
-async function tell(story) {
-    await run(story);
-    now.value = 0;
-    play();
+function tell(story) {
+    plan.value = story;
+    playFrom(0);
 }
-/** Adds a fault to what has happened so far. After the end, a new run begins with it. */
-async function strike(fault) {
-    if (now.value === LENGTH) now.value = 1_000 * MS;
-    const at_us = Math.round(now.value / 1_000);
-    await run({ seed: plan.value.seed, faults: [...plan.value.faults.filter((other) => other.at_us < at_us), { ...fault, at_us }] });
-    play();
+/**
+ * Adds a fault at the slider's position. A stopped run stays there, so that several faults can
+ * strike together. After the end, the fault strikes at 1 s, and the run is replayed from there.
+ */
+function strike(fault) {
+    const hasEnded = now.value === LENGTH;
+    const at = hasEnded ? 1_000 * MS : now.value;
+    plan.value = { seed: plan.value.seed, faults: [...plan.value.faults, { ...fault, at_us: Math.round(at / 1_000) }] };
+    if (hasEnded) playFrom(at);
 }
 
 const colours = Object.entries(COLOURS).map(([name, [day, night]]) => `--${name}:light-dark(${day},${night})`).join(";");
@@ -111,12 +100,10 @@ onMounted(() => {
     style = Object.assign(document.createElement("style"), { textContent: STYLE });
     document.head.append(style);
     observers.push(new ResizeObserver(() => (width.value = pictures.value.firstElementChild.clientWidth)));
-    observers.push(new IntersectionObserver(async ([{ isIntersecting }], observer) => {
+    observers.push(new IntersectionObserver(([{ isIntersecting }], observer) => {
         if (!isIntersecting) return;
         observer.disconnect();
-        await run(plan.value);
-        if (matchMedia("(prefers-reduced-motion: reduce)").matches) now.value = LENGTH;
-        else play();
+        load();
     }, { threshold: 0.3 }));
     for (const observer of observers) observer.observe(pictures.value);
 });
@@ -129,33 +116,52 @@ onUnmounted(() => {
 
 <template>
     <div class="playground" :style="colours">
-        <div class="choices">
+        <p v-if="hasFailed" class="bad" role="alert">The simulator did not load. It needs WebAssembly. Reload the page to try again.</p>
+        <fieldset class="choices" :disabled="!simulate">
             <button v-for="story in STORIES" :key="story.name" :aria-pressed="story === plan" @click="tell(story)">{{ story.name }}</button>
-        </div>
+            <label><input v-model="isGuarded" type="checkbox" role="switch"> Redlatch's restart guard (off by default)</label>
+        </fieldset>
         <div class="locks">
-            <button v-for="(lock, index) in LOCKS" :key="lock.name" :aria-pressed="lock === shown" @click="shown = lock">
+            <button v-for="(lock, index) in locks" :key="lock.name" :aria-pressed="index === shown" @click="shown = index">
                 <b>{{ lock.name }}</b>
-                <span :class="verdicts[index]?.isBad ? 'bad' : 'good'">{{ verdicts[index]?.text }}</span>
+                <span class="verdict">
+                    <span v-for="({ text, isBad }, place) in verdicts[index]?.facts" :key="place" :class="isBad ? 'bad' : 'good'">{{ place ? ", " : "" }}{{ text }}</span>
+                </span>
             </button>
         </div>
         <div ref="pictures" class="pictures">
-            <div v-for="(lock, index) in LOCKS" :key="lock.name" :class="{ shown: lock === shown }">
+            <div v-for="(lock, index) in locks" :key="lock.name" :class="{ shown: index === shown }">
                 <div v-html="drawn[index]"></div>
                 <div v-show="now < LENGTH" class="future" :style="{ left: `${gutter}px`, transform: `translateX(${(now / LENGTH) * (width - gutter)}px)` }"></div>
             </div>
         </div>
-        <div class="time">
+        <div class="reasons">
+            <p v-for="({ reason }, index) in verdicts" :key="index" :class="{ shown: index === shown }">
+                <template v-if="reason">{{ reason.cause }} <a :href="withBase(reason.remedy.link)">{{ reason.remedy.text }}</a>.</template>
+            </p>
+        </div>
+        <fieldset class="time" :disabled="!simulate">
             <button :aria-label="isPlaying ? 'Stop' : 'Play'" @click="toggle">
                 <svg viewBox="0 0 16 16" width="16" height="16"><path :d="isPlaying ? 'M3 2h4v12H3zM9 2h4v12H9z' : 'M4 2l10 6-10 6z'" /></svg>
             </button>
             <input v-model.number="now" type="range" min="0" :max="LENGTH" step="any" aria-label="Time" @input="stop">
-        </div>
-        <div class="faults">
+            <span>{{ (now / MS / 1_000).toFixed(1) }} s</span>
+        </fieldset>
+        <fieldset class="faults" :disabled="!simulate">
             <div v-for="{ name, targets, fault } in FAULTS" :key="name" role="group" :aria-label="name">
                 <span>{{ name }}</span>
                 <button v-for="(target, index) in targets" :key="target" :aria-label="`${name} ${target}`" @click="strike(fault(index))">{{ target }}</button>
             </div>
-        </div>
+        </fieldset>
+        <ul class="legend" aria-label="Legend">
+            <li v-for="[shapes, text] in LEGEND" :key="text">
+                <svg class="timeline" width="36" height="18" aria-hidden="true" v-html="shapes"></svg>{{ text }}
+            </li>
+        </ul>
+        <p class="terms">
+            Redlatch has its defaults, and renews its lock as <code>using</code> does. The ttl is 1.5 s. A crashed node loses its
+            data. Redlatch's holders <a :href="withBase('/using.html#claim-a-row')">claim the data</a> with their fence before they read.
+        </p>
     </div>
 </template>
 
@@ -172,7 +178,22 @@ onUnmounted(() => {
     line-height: 38px;
     transition: border-color 0.2s;
 }
-.playground button:hover,
+.playground fieldset {
+    min-width: 0;
+    border: 0;
+}
+.playground fieldset:disabled {
+    opacity: 0.5;
+}
+.playground label {
+    display: flex;
+    align-items: center;
+    gap: 6px;
+    margin-left: auto;
+    font-size: 14px;
+    line-height: 38px;
+}
+.playground button:enabled:hover,
 .playground .choices [aria-pressed="true"] {
     border-color: var(--vp-c-brand-1);
     color: var(--vp-c-brand-1);
@@ -186,7 +207,8 @@ onUnmounted(() => {
     gap: 8px;
 }
 .playground .locks,
-.playground .pictures {
+.playground .pictures,
+.playground .reasons {
     display: grid;
     grid-template-columns: repeat(2, minmax(0, 1fr));
     gap: 24px;
@@ -196,6 +218,34 @@ onUnmounted(() => {
 }
 .playground .pictures {
     min-height: 307px;
+}
+/* It has room for a sentence, so that the buttons below do not move when one appears. */
+.playground .reasons {
+    min-height: 48px;
+}
+.playground .reasons p {
+    margin: 8px 0 0;
+    font-size: 14px;
+    line-height: 20px;
+}
+.playground .legend {
+    display: grid;
+    grid-template-columns: repeat(auto-fill, minmax(280px, 1fr));
+    gap: 4px 8px;
+    margin: 24px 0 12px;
+    padding: 0;
+}
+.playground .legend li {
+    display: flex;
+    align-items: center;
+    gap: 8px;
+}
+.playground .legend li,
+.playground .terms {
+    margin: 0;
+    font-size: 13px;
+    line-height: 22px;
+    color: var(--vp-c-text-2);
 }
 .playground .locks button {
     border: 0;
@@ -241,8 +291,14 @@ onUnmounted(() => {
     margin: 11px auto;
     fill: currentColor;
 }
+.playground .time span {
+    font-size: 14px;
+    font-variant-numeric: tabular-nums;
+}
 .playground .time input {
     flex: 1;
+}
+.playground input {
     accent-color: var(--vp-c-brand-1);
 }
 .playground .faults {
@@ -251,9 +307,19 @@ onUnmounted(() => {
 }
 @media (max-width: 960px) {
     /* One picture at a time. The other is not hidden, because it defines the patterns of both. */
-    .playground .pictures {
+    .playground .pictures,
+    .playground .reasons {
         grid-template-columns: minmax(0, 1fr);
         gap: 0;
+    }
+    .playground .reasons {
+        min-height: 88px;
+    }
+    .playground .reasons p:not(.shown) {
+        display: none;
+    }
+    .playground label {
+        margin-left: 0;
     }
     .playground .pictures > div:not(.shown) {
         height: 0;
@@ -269,7 +335,7 @@ onUnmounted(() => {
         line-height: 20px;
         pointer-events: auto;
     }
-    .playground .locks span {
+    .playground .verdict {
         min-height: 40px;
     }
     .playground .locks [aria-pressed="true"] {
@@ -282,7 +348,7 @@ onUnmounted(() => {
         gap: 6px;
     }
     .playground .faults span {
-        width: 92px;
+        width: 100px;
     }
 }
 </style>

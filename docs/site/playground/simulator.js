@@ -1,7 +1,7 @@
 // Loads the simulator (src/lib.rs).
 import url from "../../../target/site/playground.wasm?url";
 
-/** Returns a function that runs a list of faults and returns the history. */
+/** Returns a function that runs a plan with a lock, and returns the history. */
 export async function simulator() {
     const { instance } = await WebAssembly.instantiateStreaming(fetch(url));
     const { memory, text, simulate } = instance.exports;
@@ -10,9 +10,9 @@ export async function simulator() {
         const start = text(length);
         return new Uint8Array(memory.buffer, start, length);
     };
-    return (seed, isNaive, faults) => {
+    return ({ seed, faults }, { isNaive, isGuarded }) => {
         const input = new TextEncoder().encode(JSON.stringify(faults));
         bytes(input.length).set(input);
-        return JSON.parse(new TextDecoder().decode(bytes(simulate(seed, isNaive))));
+        return JSON.parse(new TextDecoder().decode(bytes(simulate(seed, isNaive, isGuarded))));
     };
 }

@@ -5,17 +5,22 @@
 //! few milliseconds. Equal faults give equal histories.
 
 mod naive;
+mod redlatch;
 
 use std::cell::RefCell;
 
 use redlatch_simulator::check::Invariants;
 use redlatch_simulator::history::{Event, History, What};
-use redlatch_simulator::internal::{Sessions, World, timeline_json};
+use redlatch_simulator::internal::{World, timeline_json};
 use redlatch_simulator::plan::{Fault, Network, Plan, PlanError, Profile, Retries, Shape, Work};
 use redlatch_simulator::report::Case;
 use redlatch_simulator::sim::System;
 
 use naive::Naive;
+use redlatch::Redlatch;
+
+/// As in `verdict.js`.
+const TTL_MS: u32 = 1_500;
 
 thread_local! {
     /// The buffer for the input from JavaScript, and then for the output.
@@ -34,11 +39,11 @@ extern "C" fn text(len: usize) -> *mut u8 {
 /// Reads a JSON list of faults from the buffer, and replaces it with the history in JSON, or with
 /// an error message. Returns the new length.
 #[unsafe(export_name = "simulate")]
-extern "C" fn simulate(seed: u32, is_naive: bool) -> usize {
+extern "C" fn simulate(seed: u32, is_naive: bool, is_guarded: bool) -> usize {
     TEXT.with_borrow_mut(|text| {
         let history = match serde_json::from_slice(text) {
-            Ok(faults) if is_naive => history(&Naive, &unguarded(plan(seed.into(), faults))),
-            Ok(faults) => history(&Sessions::default(), &plan(seed.into(), faults)),
+            Ok(faults) if is_naive => history(&Naive, &plan(seed, false, faults)),
+            Ok(faults) => history(&Redlatch { is_guarded }, &plan(seed, is_guarded, faults)),
             Err(error) => Err(PlanError::new(error.to_string())),
         };
         *text = history.unwrap_or_else(|error| error.to_string()).into_bytes();
@@ -46,30 +51,26 @@ extern "C" fn simulate(seed: u32, is_naive: bool) -> usize {
     })
 }
 
-/// Disables the restart guard, so that a node that has lost its data votes immediately.
-fn unguarded(mut plan: Plan) -> Plan {
-    plan.shape.restart_guard_ms = None;
-    plan
-}
-
-/// Returns a plan with five nodes, and three clients that constantly contend for one lock.
-fn plan(seed: u64, faults: Vec<Fault>) -> Plan {
+/// Returns a plan with five nodes, and three clients that constantly contend for one lock. The
+/// lock's settings are the defaults of `using` in `docs/reference.md`.
+fn plan(seed: u32, is_guarded: bool, faults: Vec<Fault>) -> Plan {
     // Any clock may jump.
-    let calm = Plan::calm(seed, Profile::Asynchronous);
+    let calm = Plan::calm(seed.into(), Profile::Asynchronous);
     let shape = Shape {
         nodes: 5,
         clients: 3,
         horizon_ms: 7_000,
-        ttl_ms: 1_500,
-        node_timeout_ms: 200,
+        ttl_ms: TTL_MS,
+        node_timeout_ms: TTL_MS / 10,
         retries: Retries {
-            max_attempts: 1_000,
-            wait_ms: None,
-            delay_min_ms: 200,
-            delay_max_ms: 500,
+            max_attempts: u32::MAX,
+            wait_ms: Some(10_000),
+            delay_min_ms: 10,
+            delay_max_ms: 200,
         },
         queues: true,
-        restart_guard_ms: Some(1_500),
+        renewal_ms: Some(u32::MAX),
+        restart_guard_ms: is_guarded.then_some(TTL_MS),
         network: Network { latency_us: 25_000, ..calm.shape.network },
         work: Work {
             think_ms: 400,
