@@ -478,11 +478,11 @@ def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
     clients = [(style, flags) for style in styles]
     if not is_sample:
         clients += [(style, ["--smoke", "--scenario", *it.split()]) for style, it in TWINS]
-    runs = [(style, seed, *flags) for style, flags in clients for seed in seeds]
+    runs = [(style, seed, flags) for style, flags in clients for seed in seeds]
     # A smoke run has its own jobs.
     with ThreadPoolExecutor(BUSY_JOBS if is_sample else 1) as pool:
-        ended = pool.map(lambda run: live(*run), runs)
-        for (style, *_), (more, lines) in zip(runs, ended, strict=True):
+        ended = pool.map(lambda run: live(run[0], run[1], *run[2]), runs)
+        for (style, _, _), (more, lines) in zip(runs, ended, strict=True):
             doubts = [words for words, allowed in DOUBTS.items() if allowed not in style.split()]
             warnings = [line for line in lines["warning"] if any(it in line for it in doubts)]
             verdicts += more

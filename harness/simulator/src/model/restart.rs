@@ -51,7 +51,6 @@ pub enum RestartModel {
 
 /// A planted bug in a driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "bugs"), expect(dead_code, reason = "only `bugs` plants them"))]
 pub(crate) enum RestartBug {
     /// An attempt does not see rejections.
     NoVeto,
