@@ -317,9 +317,9 @@ fn no_file_names_a_path_outside_of_the_tree() {
 const SIMULATOR: &str =
     "clock dice plan invariant history judge check system client sim model report bugs internal";
 /// The modules of the live harness, lowest layer first.
-const LIVE: &str = "file text secrets host process workspace pace node proxy network observe \
-    finding adapter plan scale command_line record judge scenario cues workload inject traffic run \
-    campaign random rehearsal scorecard scripted stress";
+const LIVE: &str = "file text quotes secrets host process workspace pace node proxy network \
+    observe finding adapter plan scale command_line record judge scenario cues workload inject \
+    traffic run campaign random rehearsal scorecard scripted stress";
 /// The modules of the native driver, lowest layer first.
 const NATIVE: &str = "sync stream transport environment clock clock_faults diagnostic trace metrics \
     recorder node notify holder ending engine lease health inspect setup guard client shutdown recipes \

@@ -162,6 +162,7 @@ fn start_cleaner(folder: &Path) -> io::Result<Child> {
 /// Returns whether the owner of this workspace has exited. Always `false` for another machine's
 /// workspace.
 #[must_use]
+#[cfg_attr(not(any(test, feature = "containers")), expect(dead_code, reason = "for containers"))]
 pub(crate) fn is_abandoned(name: &str) -> bool {
     let Some((machine, folder)) = name.split_once(':') else { return false };
     let folder = Path::new(folder);

@@ -4,6 +4,7 @@
 import { codeOf, nodeError, sendError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import { textOf } from "../base/text.js";
+import type { Follower, ServerInfo, WatchedServer } from "../base/watched.js";
 import { afterReplay } from "./shared.js";
 
 /** Redis 6.2 takes only one section in each command. */
@@ -11,23 +12,6 @@ const SECTIONS = ["server", "persistence"];
 
 /** The errors of `INFO` that do not show whether the node allows the command. */
 const TRANSIENT = /^(BUSY|LOADING|NOAUTH)\b|timed out|in time|offline|client (is|has) closed/i;
-
-/** The replies to `INFO` on one connection. */
-export interface ServerInfo {
-    readonly server: string;
-    readonly persistence: string;
-    /** When they arrived, by `performance.now()`. */
-    readonly readAt: number;
-}
-
-/** A client's interest in one of its nodes, while it has locks. */
-export interface Follower {
-    /** Called when `ServerWatch.latest` has changed. */
-    update(): void;
-    /** Returns `true` if a lock needs a connection even without a command to send. */
-    isWatching(): boolean;
-    reconnectDelay(): number;
-}
 
 /**
  * Sends a command on the current connection only. `onReply` gets its reply or its error, which it
@@ -52,13 +36,11 @@ interface Query {
  */
 type Refusal = "none" | "suspected" | "tested" | "final";
 
-export class ServerWatch {
+export class ServerWatch implements WatchedServer {
     latest: ServerInfo | undefined;
-    /** The replies that `latest` has replaced. */
     previous: ServerInfo | undefined;
     readonly hasSentinels: boolean;
     readonly followers = new Set<Follower>();
-    /** Set by the first client without a restart guard. Until then, the node gets no `INFO`. */
     isWanted = false;
     readonly #send: SendOnce;
     /** The query of the current connection. */

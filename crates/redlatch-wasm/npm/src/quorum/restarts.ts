@@ -4,7 +4,7 @@
 import { RESTART_GRACE } from "../base/constants.js";
 import { encodeOne } from "../base/text.js";
 import type { Core } from "../base/wasm.js";
-import type { Follower, ServerInfo, ServerWatch } from "../nodes/server-watch.js";
+import type { Follower, ServerInfo, WatchedServer } from "../base/watched.js";
 import type { Peer } from "../peers/peer.js";
 
 export class Restarts {
@@ -48,7 +48,7 @@ class NodeFollower implements Follower {
     constructor(
         readonly core: Core,
         readonly node: number,
-        readonly watch: ServerWatch,
+        readonly watch: WatchedServer,
         readonly listeners: ReadonlySet<() => void>,
     ) {}
 
