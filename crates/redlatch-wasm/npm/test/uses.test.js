@@ -94,7 +94,8 @@ test("a lock is degraded until its node has passed its probation, which errors n
     await lock.release();
 
     assert.equal(error.name, "AtRiskError");
-    assert.deepEqual(error.votes.slice(1).map(({ vote }) => vote), ["failed", "probation"]);
+    assert.deepEqual(error.votes.slice(1).map(({ vote }) => vote), ["failed", "quarantined"]);
+    assert.equal(error.votes[2].isOnProbation, true);
     assert.match(error.message, /is on probation/);
     const [first, , last] = error.votes.map(({ node }) => ({ nodes: [node], locks: 1 }));
     const none = { nodes: [], locks: 0 };

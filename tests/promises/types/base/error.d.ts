@@ -1,6 +1,7 @@
 export interface Vote {
     readonly node: string;
-    readonly vote: "accepted" | "rejected" | "quarantined" | "probation" | "failed" | "silent";
+    readonly vote: "accepted" | "rejected" | "quarantined" | "failed" | "silent";
+    readonly isOnProbation?: true;
     readonly remaining?: number;
     readonly error?: NodeError;
 }

@@ -8,11 +8,15 @@ export interface Vote {
     /**
      * `accepted`: the node applied the command. `rejected`: another client has the lock there, or
      * the lock has expired. `quarantined`: the node is new or may have forgotten locks, and does
-     * not vote yet. `probation`: it has lost the key of a held lock, and does not vote until the
-     * client has repaired it, and a later renewal has succeeded. `failed`: it could not be reached,
-     * or replied with an error. `silent`: it had not replied when the outcome was decided.
+     * not vote yet. `failed`: it could not be reached, or replied with an error. `silent`: it had
+     * not replied when the outcome was decided.
      */
-    readonly vote: "accepted" | "rejected" | "quarantined" | "probation" | "failed" | "silent";
+    readonly vote: "accepted" | "rejected" | "quarantined" | "failed" | "silent";
+    /**
+     * Set for `quarantined` if the node has lost the key of a held lock. It does not vote until the
+     * client has repaired it, and a later renewal has succeeded.
+     */
+    readonly isOnProbation?: true;
     /**
      * For `rejected`, the ms until the node's key expires, if the node reported that. For
      * `quarantined`, the ms until the node votes again.
@@ -237,8 +241,8 @@ export function withReasons(message: string, votes: readonly Vote[]): string {
 }
 
 /** Formats a vote for a message, such as `redis-2 rejected (for 1.5 s)`. */
-function voteText({ node, vote, remaining, error }: Vote): string {
-    if (vote === "probation") return `${node} is on probation (it had lost the key)`;
+function voteText({ node, vote, isOnProbation, remaining, error }: Vote): string {
+    if (isOnProbation) return `${node} is on probation (it had lost the key)`;
 
     const detail =
         error === undefined

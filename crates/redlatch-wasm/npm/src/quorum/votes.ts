@@ -22,7 +22,7 @@ const VOTES: Record<Answer, Vote["vote"]> = {
     [Answer.Accepted]: "accepted",
     [Answer.Rejected]: "rejected",
     [Answer.Quarantined]: "quarantined",
-    [Answer.OnProbation]: "probation",
+    [Answer.OnProbation]: "quarantined",
     [Answer.Failed]: "failed",
     [Answer.Overdue]: "failed",
 };
@@ -43,6 +43,7 @@ export function voteOf(
     return {
         node: peer.name,
         vote,
+        ...(answer === Answer.OnProbation && { isOnProbation: true }),
         ...(vote === "failed" && { error: error ?? unexpectedReplyError() }),
         ...(remaining >= 0 && { remaining }),
     };
