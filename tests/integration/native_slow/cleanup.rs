@@ -143,7 +143,9 @@ fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
         let waiting = wait(&redlatch, "job", impatient().wait(FOREVER));
         held.wait_struck(1).await;
         eventually("the release of a later attempt frees the node", async || {
-            server.owner_of("job") == Owner::Nobody
+            // The node may reserve the free key for the waiter, with the attempt number 0.
+            let owner = server.owner_of("job");
+            owner == Owner::Nobody || matches!(owner, Owner::Token(it) if it.ends_with("00000000"))
         })
         .await;
         for server in nodes.servers.iter().take(2) {
