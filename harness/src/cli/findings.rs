@@ -30,7 +30,7 @@ pub(crate) struct Findings {
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) kind: Kind,
-    /// What a baseline calls the finding. `None` if the entry has only a title.
+    /// The finding's name in a baseline. `None` if the entry has only a title.
     pub(crate) failure: Option<Failure>,
     story: Option<String>,
 }

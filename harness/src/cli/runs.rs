@@ -225,7 +225,7 @@ impl FinishedRun {
     fn findings_to_report(&self) -> Vec<Entry> {
         let mut entries = self.findings.clone();
         for Entry { kind, failure, .. } in &mut entries {
-            // A failure has been excused if it is no longer in `failures`.
+            // `failures` lacks the excused ones.
             let still_counts = failure.as_ref().is_some_and(|it| self.failures.contains(it));
             if kind.severity == Severity::Failure && !still_counts {
                 kind.severity = Severity::Excused;
