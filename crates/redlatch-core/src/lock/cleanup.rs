@@ -16,6 +16,7 @@ pub(crate) struct Cleanup {
     round: u32,
     /// When the latest round's commands were sent.
     sent: Instant,
+    /// 0 while the cleanup is withheld.
     rounds_sent: u32,
     /// Nodes that may still have the token in their key.
     unreleased: NodeSet,
@@ -82,6 +83,23 @@ impl Cleanup {
     /// node counts as released only once it has replied to the repair.
     pub(crate) const fn after_repairs(self, repairing: NodeSet) -> Self {
         Self { repairing, ..self }
+    }
+
+    /// R23: withholds the first releases until `at`, or until `send_withheld`.
+    pub(crate) fn withhold_until(&mut self, at: Instant) {
+        (self.rounds_sent, self.unsent) = (0, NodeSet::EMPTY);
+        self.interval_nanos /= 2;
+        self.retry_at = at.min(self.expires_at);
+    }
+
+    pub(crate) const fn is_withheld(&self) -> bool {
+        self.rounds_sent == 0
+    }
+
+    pub(crate) fn send_withheld(&mut self, now: Instant, rounds: &mut u32) {
+        if self.is_withheld() {
+            self.send_round(now, rounds);
+        }
     }
 
     pub(crate) const fn token(&self) -> Token {
@@ -192,6 +210,9 @@ impl Cleanup {
         expires_at: Instant,
     ) {
         self.expires_at = self.expires_at.max(expires_at);
+        if self.is_withheld() {
+            return self.unreleased.insert(node);
+        }
         if self.is_done() {
             self.retry_at = now.plus_nanos(self.interval_nanos).min(self.expires_at);
         }

@@ -340,6 +340,11 @@ impl Hold {
         self.sent_to.iter().filter(|node| renews && self.promises.of(*node) > now).collect()
     }
 
+    /// Returns `true` if a restart has cost the lease its majority, but not all of its keys.
+    pub(crate) fn keeps_keys_after_restart(&self, config: &Config, now: Instant) -> bool {
+        self.after_restart.is_some() && !self.watched(config, now).is_empty()
+    }
+
     /// R23: makes a renewal due, because `node` has restarted.
     pub(crate) fn on_restart(&mut self, config: &Config, now: Instant, node: NodeId) {
         if !self.watched(config, now).contains(node) {

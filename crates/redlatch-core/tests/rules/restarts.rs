@@ -286,6 +286,33 @@ fn a_holder_renews_after_a_restart_but_not_after_a_new_connection() {
 }
 
 #[test]
+fn a_lock_that_a_restart_has_cost_keeps_its_other_keys_until_the_release_or_for_the_grace() {
+    for releases in [true, false] {
+        let mut client = Client::settled(3);
+        client.acquire_with(|it| it.with_renewal(Renewal::up_to(Duration::MAX)));
+        client.vote(&[YES, YES, NO]);
+        client.events.clear();
+
+        client.restart(0, start(4, 0, NO_LOG));
+        client.vote(&[NO, YES, NO]);
+        assert!(matches!(client.events[..], [Event::Lost { loss: Loss::Rejected, .. }]));
+        assert!(client.commands.is_empty() && !client.session.is_quiet());
+
+        if releases {
+            client.session.release(client.now).expect_err("it is lost");
+            client.drain();
+        }
+        while client.commands.is_empty() {
+            client.now = client.session.poll_timeout().expect("the keys are to be released");
+            client.session.handle_timeout(client.now);
+            client.drain();
+        }
+        assert_eq!(client.now, ms(if releases { 0 } else { 1_000 }));
+        assert!(matches!(client.commands[..], [_, Command { op: Op::Release { .. }, .. }, _]));
+    }
+}
+
+#[test]
 fn an_extension_from_before_the_restart_does_not_replace_the_renewal() {
     let mut client = Client::holder(1);
     client.sleep();

@@ -140,13 +140,9 @@ fn the_promises_end_where_the_rule_does() {
         let calls = vec![Call { at: 100 * MS, ..holder }, Call { client: 1, ..contender }];
         Plan { crashes, calls, leftover_until: SECOND, ..Plan::calm(0, nodes) }
     };
-    let (prompt, slow) = (Call::WRITE, Call { stop: MAX_STOP, ..Call::WRITE });
+    let slow = Call { stop: MAX_STOP, ..Call::WRITE };
     let absent = Call { renews: false, ttl: 90 * SECOND, work: 80 * SECOND, ..Call::WRITE };
     let comes = |at| Call { at, ..Call::WRITE };
-    let listening = |mut plan: Plan| {
-        plan.clients[1].listens = true;
-        plan
-    };
 
     for (miss, outside, inside) in [
         (
@@ -164,21 +160,16 @@ fn the_promises_end_where_the_rule_does() {
             story(3, 0, absent, Call { retry: Retry::never(), ..comes(back_at + 62 * SECOND) }),
             story(3, 0, absent, Call { retry: Retry::never(), ..comes(back_at + 59 * SECOND) }),
         ),
-        (
-            "a lost lock is released, so a majority is free while its work stops",
-            listening(story(3, 0, slow, comes(1_500 * MS))),
-            listening(story(3, 0, prompt, comes(1_500 * MS))),
-        ),
     ] {
         let overlaps = [outside, inside].map(|plan| Run::of(plan).does(Harm::Overlap));
         assert_eq!(overlaps, [true, false], "{miss}");
     }
 }
 
-/// The price of the early renewal. The contender does not hear the restarted node, so without the
-/// rule, it finds no majority until the holder has finished unaware.
+/// The contender does not hear the restarted node, so it gets no grace. Without the rule, it finds
+/// no majority until the holder has finished unaware.
 #[test]
-fn an_early_loss_can_let_a_contender_in_while_the_work_stops() {
+fn an_early_loss_lets_no_contender_in_while_the_work_stops() {
     let crash = Crash { node: 0, at: 2 * SECOND, back_at: 3 * SECOND, loading: 0, saved_at: None };
     let holder = Call { at: 100 * MS, work: 5 * SECOND, stop: MAX_STOP, ..Call::WRITE };
     let calls = vec![holder, Call { client: 1, at: 3 * SECOND + 250 * MS, ..Call::WRITE }];
@@ -186,7 +177,7 @@ fn an_early_loss_can_let_a_contender_in_while_the_work_stops() {
     plan.clients[1].links[0].stall = 0..100 * SECOND;
 
     let overlaps = [plan.clone(), plan.without_rule()].map(|it| Run::of(it).does(Harm::Overlap));
-    assert_eq!(overlaps, [true, false]);
+    assert_eq!(overlaps, [false, false]);
 }
 
 /// Returns more plans than the search for any planted bug needs.
@@ -224,9 +215,7 @@ impl Run {
         for (first, second) in self.rivals().filter(|(first, _)| !self.is_revoked(*first)) {
             let granted_at = second.tenure.lease.start;
             let leases_overlap = granted_at < first.tenure.lease.end;
-            // A lost lock is released immediately. On three nodes or more, that can free a
-            // majority which needs no restarted node, so only the lease is protected there.
-            let work_overlaps = granted_at < first.tenure.stopped_at && plan.nodes < 3;
+            let work_overlaps = granted_at < first.tenure.stopped_at;
 
             if leases_overlap && !plan.loses_data() {
                 broken.insert(Promise::NothingLost);
