@@ -68,7 +68,7 @@ struct Check {
     /// URLs of three or more servers to use [default: five new redis-server processes]
     #[arg(long, num_args = 1.., value_delimiter = ',', value_name = "URL")]
     servers: Vec<String>,
-    /// Longest time for a reply, in seconds
+    /// Longest time for a reply, in seconds. A start gets at least 30
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=600))]
     patience: u64,
     /// Checks only this rule; may be repeated [default: all]

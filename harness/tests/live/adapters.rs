@@ -340,6 +340,7 @@ fn a_lock_that_one_process_gets_twice_is_noted_unless_it_is_declared_reentrant()
 
     let declares = ("\"caps\"", "\"reentrant\": True, \"caps\"");
     assert_marked(("note", 0), "own-held", "declares", &[token, reenters, declares]);
+    assert_marked(("note", 0), "own-next", "declares", &[token, reenters, declares]);
 
     let wait = "    while resource in dict(locks.values()): time.sleep(1)\n    while True:";
     assert_marked(("ok", 0), "own-held", "", &[("    while True:", wait)]);
@@ -416,6 +417,63 @@ fn a_late_reply_is_held_until_the_next_acquire_and_not_just_the_next_command() {
 fn a_client_that_is_too_slow_to_meet_its_late_reply_does_not_pass() {
     let stall = "if has_timed_out: select.select([link], [], []); has_timed_out = False";
     assert_pool_marked("-", "did not arrive during the acquire", stall);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_client_that_reads_its_pending_reply_first_is_told_why_it_is_untested() {
+    let drain = "if has_timed_out: link.settimeout(None); link.recv(5); has_timed_out = False";
+    assert_pool_marked("-", "normal for a client that reads a pending reply", drain);
+}
+
+/// An edit that adds `stall(until)`, which stops the process until that shell command has ended.
+const STALL: (&str, &str) = (
+    "class Failure",
+    "import os, signal, subprocess, threading
+
+def stall(until):
+    stopped = f'until grep -q stopped /proc/{os.getpid()}/status; do sleep 0.01; done'
+    subprocess.Popen(['sh', '-c', f'{stopped}; {until}; kill -CONT {os.getpid()}'])
+    os.kill(os.getpid(), signal.SIGSTOP)
+
+def until_free(resource):
+    port = node.info('server')['tcp_port']
+    return f'while redis-cli -p {port} exists {resource} | grep -q 1; do sleep 0.05; done'
+
+class Failure",
+);
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_waiter_that_stalls_until_the_release_does_not_pass() {
+    // The helper bypasses the client's proxy, which would take its polls for attempts.
+    let stall = "    if request['wait_ms'] > 1000: stall(until_free(resource))\n    while True:";
+    for rule in ["wait", "long-wait"] {
+        assert_marked(("-", 0), rule, "came too late", &[STALL, ("    while True:", stall)]);
+        assert_marked(("ok", 0), rule, "", &[]);
+    }
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_stall_does_not_hide_the_retries_of_an_acquire_that_has_failed() {
+    let retry = "def retry(resource):
+    while node.exists(resource): time.sleep(0.05)
+    stall('sleep 3')
+    node.set(resource, 'late', px=120000)
+
+OPS = {";
+    let start = "if request['wait_ms']: threading.Thread(target=retry, args=[resource]).start()
+            raise Failure(\"contended\"";
+    let mistakes = [STALL, ("OPS = {", retry), ("raise Failure(\"contended\"", start)];
+    assert_marked(("note", 0), "refused", "had given up took the lock", &mistakes);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_slow_start_breaks_no_rule() {
+    let stall = ("    global node\n", "    global node\n    stall('sleep 11')\n");
+    assert_marked(("note", 0), "start", "it is SET NX PX", &[STALL, stall]);
 }
 
 #[test]

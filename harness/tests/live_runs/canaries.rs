@@ -141,6 +141,28 @@ async fn mixed_answers_convict_a_client_that_counts_its_requests() {
 }
 
 #[tokio::test]
+async fn mixed_answers_do_not_pass_a_client_that_times_out() {
+    let client = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/live_runs/webdis_client.py");
+    let adapter = AdapterCommand::from(["python3", client, "counter", "times-out"]);
+    let error = scripted::run("mixed-answers", &adapter).await.expect_err("no verdict");
+    assert!(error.to_string().contains("may have timed out"), "{error}");
+}
+
+#[tokio::test]
+async fn orphans_convict_a_wrapper_without_a_lock_although_the_child_stalls() {
+    let _alone = alone();
+    // `$4` is the folder of the scripts. The second wrapper stops the first one's process group.
+    let script = r#"if [ -e "$4/group" ]; then
+            read -r group < "$4/group"; kill -s STOP -- "-$group"
+            (sleep 1; kill -s CONT -- "-$group") &
+        else echo $$ > "$4/group"; fi
+        exec "$@""#;
+    let wrapper = AdapterCommand::from(["sh", "-c", script, "sh"]);
+    let violation = scripted::run("orphans", &wrapper).await.expect("a verdict");
+    assert!(violation.is_some_and(|seen| seen.contains("which had ended")));
+}
+
+#[tokio::test]
 async fn orphans_convict_a_flock_that_closes_its_file() {
     let _alone = alone();
     let file = tempfile::NamedTempFile::new().expect("a file");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::AdapterCommand;
 pub(crate) use super::rules::table;
 pub(crate) use super::rules::trial::CheckError;
-use super::rules::trial::{Nodes, Outcome, RuleError, RuleResult, SHORT_TTL_MS, Trial};
+use super::rules::trial::{MAX_START, Nodes, Outcome, RuleError, RuleResult, SHORT_TTL_MS, Trial};
 use super::rules::{RULES, Rule, START};
 
 /// The outcome of one rule.
@@ -59,7 +59,7 @@ pub(crate) async fn check(
         command,
         servers,
         reply_timeout: patience,
-        start_timeout: patience,
+        start_timeout: patience.max(MAX_START),
         start_time: Duration::ZERO,
         // A release has to delete its key on every node.
         max_leftover_keys: 0,
@@ -78,8 +78,12 @@ pub(crate) async fn check(
         };
         let point = to_point(rule, result)?;
 
-        if rule.name == START.name && point.mark == Mark::Wrong {
-            client_starts = false;
+        if rule.name == START.name {
+            match point.mark {
+                Mark::Ok | Mark::Note => {}
+                Mark::Skipped => return Err(CheckError::SlowStart(point.details)),
+                Mark::Wrong => client_starts = false,
+            }
         }
         report(&point);
     }

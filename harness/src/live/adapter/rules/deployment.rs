@@ -25,7 +25,7 @@ use super::trial::{
     require_conclusive,
 };
 use crate::live::PATIENCE;
-use crate::live::adapter::{Ability, AdapterCommand, Options};
+use crate::live::adapter::{Ability, AdapterCommand, FailureKind, Options};
 use crate::live::finding::{Excuse, Problem};
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::proxy::{Fault, Link, Match, Then};
@@ -166,11 +166,13 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
     // c1 the successful responses that they have recorded for c0.
     let mut second = start(adapter, "c1", &proxy_urls, NODE_TIMEOUT).await?;
     is_replaying.store(true, Ordering::Relaxed);
-    let outcome = second.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome;
-    if outcome.is_err() {
-        // Accept any error, even `unavailable`: a client that discards the replayed responses is
-        // right to report that. But skip the test if c1 has not reached a proxy, because then no
-        // response was replayed.
+    let reply = second.try_acquire(RESOURCE, TTL, Duration::ZERO).await?;
+    if let Err(failure) = reply.outcome {
+        // Accept even `unavailable`: a client that discards the replayed responses is right to
+        // report that. But skip the test if c1 may not have read any of them.
+        if failure.kind == FailureKind::Timeout || reply.read - reply.sent >= NODE_TIMEOUT {
+            return Err(RuleError::Disturbed("c1 may have timed out before it read a response"));
+        }
         if !has_replayed.load(Ordering::Relaxed) {
             return Err(RuleError::Skipped("c1 failed before it reached a proxy".to_owned()));
         }

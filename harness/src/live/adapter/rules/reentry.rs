@@ -19,8 +19,8 @@ const MAX_REQUESTS: usize = 2;
 impl Trial<'_> {
     /// A second acquire of a lock that the process holds has to fail, or to block.
     pub(super) async fn test_reentry(&mut self) -> RuleResult {
-        if self.hello.as_ref().is_some_and(|hello| hello.is_reentrant) {
-            return Ok(Outcome::Note("the adapter declares its lock re-entrant".to_owned()));
+        if let Some(note) = self.note_if_reentrant() {
+            return Ok(note);
         }
 
         let mut client = self.start_client().await?;
@@ -51,6 +51,12 @@ impl Trial<'_> {
         // Ignore a failed release, which is the subject of another rule.
         client.try_release(&held.handle).await?;
         Ok(Outcome::Passed)
+    }
+
+    /// Returns the outcome of a rule that does not apply to a re-entrant lock, if this is one.
+    pub(super) fn note_if_reentrant(&self) -> Option<Outcome> {
+        let is_reentrant = self.hello.as_ref().is_some_and(|hello| hello.is_reentrant);
+        is_reentrant.then(|| Outcome::Note("the adapter declares its lock re-entrant".to_owned()))
     }
 
     /// Makes one attempt to acquire `resource`. Returns `None` if the call blocks.

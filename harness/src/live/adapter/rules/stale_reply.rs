@@ -3,15 +3,14 @@
 //! Redis replies carry no id, so a client that abandons a command has to close its connection, or
 //! skip the reply. The asyncio client of redis-py 4.5.1 did neither (redis/redis-py#2624).
 
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use redis::{ConnectionAddr, IntoConnectionInfo};
 use tokio::time::sleep;
 
 use super::trial::{
-    Client, LONG_TTL, Outcome, RuleError, RuleResult, Trial, fresh_resource, require_conclusive,
+    Client, LONG_TTL, Outcome, RuleError, RuleResult, Trial, fresh_resource, names_key,
+    require_conclusive,
 };
 use crate::live::POLL_INTERVAL;
 use crate::live::adapter::{AdapterError, Grant, Options, Reply};
@@ -27,8 +26,7 @@ impl Trial<'_> {
     pub(super) async fn test_stale_reply(&mut self) -> RuleResult {
         // Give this test its own proxies in front of the servers, so that the held replies do not
         // affect the tests of other rules, which use `servers` concurrently.
-        let links: Result<Vec<_>, _> = self.servers.iter().map(|url| link_to(url)).collect();
-        let links = links?;
+        let links = self.start_links()?;
         let (mut holder, mut client) =
             tokio::try_join!(self.start_client(), self.start_client_behind(&links))?;
 
@@ -80,7 +78,12 @@ impl Trial<'_> {
         holder.try_release(&held.handle).await?;
         require_conclusive("acquire", &outcome)?;
         if !has_timely_majority {
-            return Err(RuleError::Disturbed("the late replies did not arrive during the acquire"));
+            // A correct client that waits for the pending reply cannot pass here. A faulty client
+            // that has stalled until the reply arrived sends the same commands.
+            return Err(RuleError::Disturbed(
+                "the late replies did not arrive during the acquire. That is normal for a client \
+                 that reads a pending reply before it sends again",
+            ));
         }
         if has_used_held_connection {
             require_conclusive("acquire", &while_in_flight.outcome)?;
@@ -197,27 +200,9 @@ impl<'a> Watch<'a> {
     }
 
     fn request(&self) -> Option<LoggedCommand> {
-        let is_request = |logged: &LoggedCommand| {
-            let mut args = logged.command.args().iter();
-            self.key.is_none_or(|key| args.any(|arg| String::from_utf8_lossy(arg).contains(key)))
-        };
+        let is_request = |logged: &LoggedCommand| names_key(logged, self.key);
         self.link.log().commands.into_iter().skip(self.earlier_commands).find(is_request)
     }
-}
-
-fn link_to(url: &str) -> Result<Link, RuleError> {
-    let Some(addr) = tcp_address(url) else {
-        return Err(RuleError::Skipped("it needs servers on TCP without TLS".to_owned()));
-    };
-    Ok(Link::alone(url, addr)?)
-}
-
-fn tcp_address(url: &str) -> Option<SocketAddr> {
-    let server = url.into_connection_info().ok()?;
-    let ConnectionAddr::Tcp(host, port) = server.addr() else { return None };
-    // Prefer an IPv4 address. `localhost` may resolve to `::1` first, while the server listens only
-    // on IPv4.
-    (host.as_str(), *port).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)
 }
 
 /// Holds back the replies on existing connections. New connections work.

@@ -1,8 +1,9 @@
 //! Helpers that the tests of all rules share: the result type, the clients, and access to the keys.
 
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use redis::FromRedisValue;
+use redis::{ConnectionAddr, FromRedisValue, IntoConnectionInfo};
 
 use crate::live::PATIENCE;
 use crate::live::adapter::{
@@ -11,6 +12,9 @@ use crate::live::adapter::{
 };
 use crate::live::finding::{Excuse, Problem};
 use crate::live::node::{NodeError, ask};
+use crate::live::proxy::{self, Link, LoggedCommand};
+use crate::live::quotes::quote;
+use crate::live::secrets::hide_secrets;
 
 /// How many servers a test starts if it needs its own.
 pub(super) const NODES: usize = 3;
@@ -32,6 +36,10 @@ pub(super) const SHORT_WAIT: Duration = Duration::from_millis(300);
 /// The interval between polls of a key. Don't make it shorter: each poll blocks the tests that run
 /// concurrently.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The advice for a reply that does not arrive.
+pub(super) const FLUSH_ADVICE: &str =
+    "answer every request with one line, end it with a newline, and flush stdout after it";
 
 /// The result of testing one rule. It says whether the adapter or its library is at fault, because
 /// the same tests have two users: the command `adapter check` judges the adapter, whereas the
@@ -60,7 +68,7 @@ pub(crate) enum RuleError {
     Broken { seen: String, advice: &'static str, bug: Option<(Problem, Excuse)> },
     /// The nodes do not store the lock under the key that the adapter has declared. Contains the
     /// declared key.
-    #[error("no node has the key {0}")]
+    #[error("no node has the key {}", quote(&hide_secrets(.0)))]
     WrongKey(String),
     /// The test could not set up the situation that it needs.
     #[error("{0}")]
@@ -101,7 +109,7 @@ pub(crate) enum RuleError {
 #[expect(clippy::wildcard_enum_match_arm, reason = "most errors do not blame the client")]
 impl RuleError {
     /// Returns what the adapter's author should do, or `None` if no rule is broken.
-    pub(crate) const fn advice(&self) -> Option<&'static str> {
+    pub(crate) fn advice(&self) -> Option<&'static str> {
         Some(match self {
             Self::Broken { advice, .. } => advice,
             Self::WrongKey(_) => {
@@ -111,9 +119,9 @@ impl RuleError {
             Self::Adapter(AdapterError::Refused(_)) => {
                 "it should work with the nodes that it was given"
             }
-            Self::Adapter(AdapterError::Hung { .. }) => {
-                "answer every request with one line, end it with a newline, and flush stdout after it"
-            }
+            // A slow start breaks no rule. The rule `start` tells it from a missing reply.
+            Self::Adapter(AdapterError::Hung { what, .. }) if *what == "init" => return None,
+            Self::Adapter(AdapterError::Hung { .. }) => FLUSH_ADVICE,
             Self::Adapter(AdapterError::Died { .. }) => "answer with `ok` false instead of ending",
             Self::Adapter(AdapterError::Nonsense { .. }) => {
                 "write nothing to stdout but one JSON object a line, with the fields that the page has"
@@ -156,6 +164,9 @@ pub(crate) enum CheckError {
     /// may be secret.
     #[error("server {0} (they are counted from 0) does not answer: {1}")]
     Server(usize, redis::RedisError),
+    /// The process has not replied to `init`, and may still be starting.
+    #[error("nothing was checked: {0}. If the client needs longer to start, raise --patience")]
+    SlowStart(String),
 }
 
 impl From<(usize, redis::RedisError)> for CheckError {
@@ -229,9 +240,21 @@ impl Trial<'_> {
         nodes: &[String],
         start_timeout: Duration,
     ) -> Result<Client, AdapterError> {
-        let options = Options { max_ttl: LONG_TTL, ..Options::default() };
-        let client = Client::start(self.command, "check", nodes, options, start_timeout).await?;
-        Ok(Client { reply_timeout: self.reply_timeout, ..client })
+        let (adapter, hello) =
+            Adapter::start(self.command, &init_for(nodes), start_timeout).await?;
+        Ok(Client { adapter, hello, reply_timeout: self.reply_timeout })
+    }
+
+    /// Starts a process behind proxies that only it uses, so that their logs show its commands.
+    pub(super) async fn start_logged_client(&self) -> Result<(Client, Vec<Link>), RuleError> {
+        let links = self.start_links()?;
+        let urls: Vec<_> = links.iter().map(Link::url).collect();
+        Ok((self.start_client_for(&urls, self.start_timeout).await?, links))
+    }
+
+    /// Starts a proxy in front of each server.
+    pub(super) fn start_links(&self) -> Result<Vec<Link>, RuleError> {
+        self.servers.iter().map(|url| link_to(url)).collect()
     }
 
     /// Waits until a lock with the short ttl has expired on all nodes.
@@ -286,6 +309,41 @@ impl Trial<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Returns the request `init` for a client with these nodes.
+pub(super) fn init_for(nodes: &[String]) -> Init {
+    let options = Options { max_ttl: LONG_TTL, ..Options::default() };
+    Init { nodes: nodes.to_vec(), client: "check".to_owned(), options }
+}
+
+fn link_to(url: &str) -> Result<Link, RuleError> {
+    let Some(addr) = tcp_address(url) else {
+        return Err(RuleError::Skipped("it needs servers on TCP without TLS".to_owned()));
+    };
+    Ok(Link::alone(url, addr)?)
+}
+
+fn tcp_address(url: &str) -> Option<SocketAddr> {
+    let server = url.into_connection_info().ok()?;
+    let ConnectionAddr::Tcp(host, port) = server.addr() else { return None };
+    // Prefer an IPv4 address. `localhost` may resolve to `::1` first, while the server listens only
+    // on IPv4.
+    (host.as_str(), *port).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)
+}
+
+/// Counts, for each link, the commands for `key` that its node has run without an error.
+pub(super) fn count_commands(links: &[Link], key: Option<&str>) -> Vec<usize> {
+    let has_run = |logged: &&LoggedCommand| {
+        names_key(logged, key) && !matches!(logged.reply, None | Some(proxy::Reply::Error(_)))
+    };
+    links.iter().map(|link| link.log().commands.iter().filter(has_run).count()).collect()
+}
+
+/// Returns `true` if the command names `key`. If the key is unknown, any command may be for it.
+pub(super) fn names_key(logged: &LoggedCommand, key: Option<&str>) -> bool {
+    let mut args = logged.command.args().iter();
+    key.is_none_or(|key| args.any(|arg| String::from_utf8_lossy(arg).contains(key)))
 }
 
 /// Checks the validity that a client has reported for a fresh lock with `LONG_TTL`.

@@ -19,18 +19,22 @@ use crate::live::node::{Backend, Node, Processes};
 use crate::live::process::Process;
 use crate::live::{PATIENCE, POLL_INTERVAL};
 
-/// A script whose child ignores SIGTERM, and touches the file `beat` in a loop.
+/// A script whose child ignores SIGTERM, keeps the FIFO `alive` open, and touches `beat` in a loop.
 ///
-/// The child exits when the file `stop` appears or the folder is removed.
-const SPAWN_CHILD: &str = r#"(trap '' TERM
-    while [ ! -e "$0/stop" ] && touch "$0/beat"; do sleep 0.02; done) &"#;
-/// A script that creates the file `overlap` if the child of `SPAWN_CHILD` is still running.
+/// The child exits when the file `stop` appears or the folder is removed. If it lives to see the
+/// file `began`, it creates `overlap` and exits. The FIFO replaces stdin, because any other
+/// descriptor may carry the lock, as with `flock`.
+const SPAWN_CHILD: &str = r#"mkfifo "$0/alive"; (trap '' TERM; exec 0<> "$0/alive"
+    while [ ! -e "$0/stop" ] && [ ! -e "$0/began" ] && touch "$0/beat"; do sleep 0.02; done
+    [ ! -e "$0/began" ] || touch "$0/overlap") &"#;
+/// A script that creates `began`, waits until the child of `SPAWN_CHILD` is gone, and creates
+/// `done`.
 ///
-/// It creates `began`, removes `beat`, checks whether that file reappears, and creates `done`. It
-/// sleeps in steps, so that a busy machine slows it down as much as the child.
-const DETECT_CHILD: &str = r#"touch "$0/began"; rm "$0/beat"
-    for step in 1 2 3 4 5 6 7 8 9 10; do sleep 0.03; done
-    [ ! -e "$0/beat" ] || touch "$0/overlap"; touch "$0/done""#;
+/// Reading the FIFO ends when no process has it open for writing, however slow the child is. The
+/// script briefly opens it for writing itself, because opening it for reading would otherwise block
+/// if the child is already gone.
+const DETECT_CHILD: &str = r#"touch "$0/began"
+    cat 3<> "$0/alive" < "$0/alive" 3>&-; touch "$0/done""#;
 /// How long the test lets the orphaned child run, on top of the wrapper's startup time. The test
 /// stops the child sooner if the second command has already finished.
 const ORPHAN_LIFETIME: Duration = Duration::from_secs(2);
