@@ -17,6 +17,7 @@ use super::artefacts::OutputPaths;
 use super::baseline::{Baseline, Failure, UNKNOWN, list_names};
 use super::findings::{Entry, Severity};
 use super::{Error, Verdict, read};
+use crate::check::Invariant;
 use crate::live::plan::Plan;
 use crate::live::quotes;
 use crate::report::Case;
@@ -147,8 +148,8 @@ pub(crate) struct FinishedRun {
     /// The failures that fail the command. A failure is removed from this list if the baseline
     /// accepts it, or if it does not repeat.
     pub(crate) failures: Vec<Failure>,
-    /// The story of each kind of violation. Only `live` has them.
-    pub(crate) stories: Vec<(Failure, String)>,
+    /// The invariant and the story of each kind of violation. Only `live` has them.
+    pub(crate) stories: Vec<(Failure, Invariant, String)>,
     /// The failures, warnings and skipped checks to list at the end of the report.
     pub(crate) findings: Vec<Entry>,
     /// Activity counts for the run's first line of output, such as "12 grants, 3 extensions".
@@ -260,13 +261,15 @@ impl FinishedRun {
             CaseResult::Valid => self.caveats.clone().unwrap_or_default(),
             CaseResult::Skipped { why } | CaseResult::Unknown { why } => why.clone(),
             CaseResult::Violated { story, .. } => {
-                // Prefer the story of a failure that is still in `failures`. The result's own
-                // `story` may describe a failure that the baseline accepts.
-                let unexcused = self.stories.iter().find(|(it, _)| self.failures.contains(it));
-                let story = unexcused.map_or(story, |(_, story)| story);
+                let story = self.first_unexcused().map_or(story, |(.., story)| story);
                 format!("{}: {story}", list_names(&self.failures))
             }
         }
+    }
+
+    /// Returns the first violation that the baseline has not accepted.
+    fn first_unexcused(&self) -> Option<&(Failure, Invariant, String)> {
+        self.stories.iter().find(|(failure, ..)| self.failures.contains(failure))
     }
 
     /// Returns a copy whose result and artefacts quote nothing that the user's command has written.

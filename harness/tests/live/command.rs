@@ -148,6 +148,7 @@ fn files_for_upload_quote_the_command_only_on_request() {
         ("live", r#"read -r _; echo "{\"kind\":\"$words\"}"; read -r _"#.to_owned()),
         ("live", LIAR.replace("lie ", "$words ")),
         ("live", LIAR.replace(granted, refusal)),
+        ("live", LIAR.replace("h$n", "$words").replace(r#"echo "lie $n" >&2"#, "echo $words >&2")),
     ];
 
     let check = |subcommand: &str, script: &str, is_requested: bool| {
@@ -318,8 +319,10 @@ fn a_baseline_accepts_the_failures_that_it_lists_and_no_others() {
     assert!(summary.contains("| calm | skipped | accepted by the baseline: "), "{summary}");
 
     fs::write(&path, written.replace("(rule taken)", "(rule other)")).expect("a file");
-    let text = live(&["--baseline", "ci/known.txt"], 1);
+    let text = live(&["--baseline", "ci/known.txt", "--junit", "junit.xml"], 1);
     assert!(text.contains("does not have `calm: two holders (rule taken)`"), "{text}");
+    let junit = fs::read_to_string(folder.path().join("junit.xml")).expect("a report");
+    assert!(junit.contains("--rule taken"), "{junit}");
 
     fs::write(&path, "flush: two holders\n").expect("a file");
     let text = live(&["--baseline", "ci/known.txt", "--summary", "failed.md"], 1);
@@ -334,6 +337,21 @@ fn a_baseline_accepts_the_failures_that_it_lists_and_no_others() {
     fs::write(&path, "\nclam: hangs\n").expect("a file");
     let text = live(&["--baseline", "ci/known.txt"], 2);
     assert!(text.contains("ci/known.txt: line 2: unknown scenario \"clam\""), "{text}");
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_baseline_names_each_command_that_compares_no_token() {
+    let folder = TempDir::new().expect("a folder");
+    let release = r#"node.eval(RELEASE, 1, *locks.pop(request["handle"]))"#;
+    let deletes_twice = r#"node.delete(key := locks.pop(request["handle"])[0]) + node.unlink(key)"#;
+    let (python, source) = (python(), example().replace(release, deletes_twice));
+    let args = ["live", "--smoke", "--scenario=calm", "--write-baseline=known", "--"];
+    let output = harness(folder.path(), &[&args[..], &[&python, "-c", &source]].concat());
+    assert_status(&output, 0);
+
+    let written = fs::read_to_string(folder.path().join("known")).expect("a baseline");
+    assert!(written.contains("(command DEL)") && written.contains("(command UNLINK)"), "{written}");
 }
 
 #[test]

@@ -491,6 +491,13 @@ fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun) -> Finish
     }
 
     run.failures.retain(|failure| !baseline.accepts(&scenario, failure));
+
+    // The result may describe an accepted failure, which would mislead a reader of the JUnit file.
+    if let Some((_, invariant, story)) = run.first_unexcused().cloned() {
+        let replay = run.replay.clone();
+        run.result = CaseResult::Violated { invariant: invariant.to_string(), story, replay };
+    }
+
     // Tell the user which entries the baseline lacks. Call `baseline_failures` again for that,
     // because `failures` still includes the accepted failures.
     let missing_entries: Vec<_> =
