@@ -12,6 +12,7 @@ use core::time::Duration;
 use crate::command::Op;
 use crate::lease::{Token, Ttl};
 use crate::quorum::{NodeId, NodeSet, Quorum};
+use crate::settings::LATE_TIMER;
 use crate::time::nanos;
 
 /// While the caller waits for the mark, new rounds may begin for this long after the job has ended.
@@ -43,8 +44,12 @@ pub struct Marking {
     pub rejected: NodeSet,
     pub filled: NodeSet,
     /// The nodes that may have the token only from a repair (R22). They count as nodes without the
-    /// token, and their marks count as fills: only once [filling is allowed](Self::may_fill).
+    /// token, and their marks count as fills: only once [filling is allowed](Self::take_fills).
     pub on_probation: NodeSet,
+    /// The timeout of the first round, if the driver may run in a Worker.
+    pub first_timeout: Option<Duration>,
+    /// How far a frozen clock has jumped in the first round.
+    pub clock_jump: Duration,
 }
 
 /// One round of marking. The driver sleeps for `after`, and sends the mark to `nodes`. It then
@@ -93,6 +98,8 @@ impl Marking {
             rejected: NodeSet::EMPTY,
             filled: NodeSet::EMPTY,
             on_probation: NodeSet::EMPTY,
+            first_timeout: None,
+            clock_jump: Duration::ZERO,
         }
     }
 
@@ -102,6 +109,19 @@ impl Marking {
         if let Some(end) = self.end() {
             return Err(end);
         }
+
+        // If a Worker's clock was frozen during the job, the first round times out immediately, and
+        // the clock jumps. Start again, or marking would end before any node could reply.
+        if self.rounds == 1
+            && let Some(timeout) = self.first_timeout.take()
+            && self.stored.union(self.rejected).is_empty()
+            && elapsed > timeout.saturating_add(LATE_TIMER)
+        {
+            self.rounds = 0;
+            self.validity = self.validity.saturating_sub(elapsed);
+            self.clock_jump = elapsed;
+        }
+        let elapsed = elapsed.saturating_sub(self.clock_jump);
 
         let limit = match (is_awaited, self.is_http) {
             // Over a socket, `MAX_AWAITED` does not apply to the second round. With a long node
@@ -140,7 +160,8 @@ impl Marking {
             self.filled = self.filled.union(nodes);
             self.on_probation = NodeSet::EMPTY;
         }
-        MarkRound { after: Duration::ZERO, nodes, ttl: self.ttl(nanos(elapsed)), is_fill: true }
+        let ttl = self.ttl(nanos(elapsed.saturating_sub(self.clock_jump)));
+        MarkRound { after: Duration::ZERO, nodes, ttl, is_fill: true }
     }
 
     /// Returns `true` if the driver may fill the nodes that have rejected the mark.
@@ -150,8 +171,7 @@ impl Marking {
     /// winner's token, so filling earlier could create a majority of marks for a job whose keys are
     /// gone. The second case is needed if one of the winner's nodes hangs: waiting for a majority
     /// of marks would then take too long.
-    #[must_use]
-    pub fn may_fill(&self, is_round_over: bool) -> bool {
+    fn may_fill(&self, is_round_over: bool) -> bool {
         let has_majority = self.stored.union(self.rejected).len() >= self.quorum.majority();
         match self.end() {
             Some(end) => end == MarkEnd::Stored,

@@ -11,7 +11,7 @@ use core::time::Duration;
 use redlatch_core::internal::inspection::{self, Content, Sighting};
 use redlatch_core::internal::recipes::Failure;
 use redlatch_core::internal::recipes::lead::Candidacy;
-use redlatch_core::internal::recipes::mark::Marking;
+use redlatch_core::internal::recipes::mark::{MarkRound, Marking};
 use redlatch_core::internal::recipes::once::{self, Contest, Step};
 use redlatch_core::internal::recipes::revoke::{RevocationEnd, Survey};
 use redlatch_core::internal::recipes::semaphore::{self, Search};
@@ -23,7 +23,7 @@ use wasm_bindgen::prelude::*;
 use super::host::{Client, Core};
 use super::imports::{Output, Steps};
 use super::names::{Progress, StepKind};
-use super::values::{bit, bits, duration, link_of, millis, or_negative, texts, write};
+use super::values::{bits, duration, link_of, millis, or_negative, texts, write};
 use crate::driver::{Query, Target};
 use crate::requests;
 
@@ -107,36 +107,40 @@ impl Core {
         or_negative(ttl.map_err(|reason| write(output, &[reason.as_bytes()])).ok())
     }
 
-    /// Outputs the next step of marking a job as done: see [`Marking::next`]. The step's kind is a
-    /// `MarkEnd` if marking has ended. Otherwise it is -1, followed by the next round's delay and
-    /// ttl.
-    ///
-    /// JavaScript keeps the state, so that a cancelled request leaks no wasm memory.
-    #[expect(clippy::too_many_arguments, reason = "they are the fields of the state")]
-    pub fn mark_step(
-        &self,
-        steps: &Steps,
-        keep: f64,
-        validity: f64,
-        is_http: bool,
-        rounds: u32,
-        stored: u32,
-        rejected: u32,
-        on_probation: u32,
-        elapsed: f64,
-        is_awaited: bool,
-    ) {
-        let mut marking = Marking {
-            rounds,
-            stored: self.0.nodes(stored),
-            rejected: self.0.nodes(rejected),
-            on_probation: self.0.nodes(on_probation),
+    /// Starts a [`Marking`], replacing any earlier one of this `Core`.
+    pub fn marking(&self, keep: f64, validity: f64, is_http: bool, probation: u32, timeout: f64) {
+        self.0.marking.replace(Some(Marking {
+            on_probation: self.0.nodes(probation),
+            first_timeout: Some(duration(timeout)),
             ..Marking::new(self.0.quorum, duration(keep), duration(validity), is_http)
-        };
+        }));
+    }
+
+    /// Outputs [`Marking::next`]: a `MarkEnd`, or else -1 and the round's delay, nodes and ttl.
+    pub fn mark_step(&self, steps: &Steps, elapsed: f64, is_awaited: bool) {
+        let Some(marking) = &mut *self.0.marking.borrow_mut() else { return };
         match marking.next(duration(elapsed), is_awaited) {
-            Ok(round) => steps.step(-1, millis(round.after), round.ttl.millis() as f64, 0.0, 0.0),
+            Ok(round) => write_round(steps, -1, round),
             Err(end) => steps.step(end as i32, 0.0, 0.0, 0.0, 0.0),
         }
+    }
+
+    /// Records the reply of `node`, unless that is -1. Outputs [`Marking::end`] or -1, and the
+    /// round of [`Marking::take_fills`].
+    pub fn mark_reply(
+        &self,
+        steps: &Steps,
+        node: i32,
+        is_stored: bool,
+        elapsed: f64,
+        is_last: bool,
+    ) {
+        let Some(marking) = &mut *self.0.marking.borrow_mut() else { return };
+        if let Some(node) = NodeId::new(node as usize) {
+            marking.handle_answer(node, is_stored);
+        }
+        let fills = marking.take_fills(duration(elapsed), is_last);
+        write_round(steps, marking.end().map_or(-1, |end| end as i32), fills);
     }
 
     /// Outputs the command of an [`Op::Mark`] for the key `name`.
@@ -151,20 +155,6 @@ impl Core {
         if let (Ok(token), Ok(ttl)) = (Token::from_hex(token), Ttl::new(duration(ttl))) {
             write_op(output, name.to_vec(), Op::Mark { token, ttl, is_fill });
         }
-    }
-
-    /// As [`Marking::may_fill`].
-    pub fn may_fill(
-        &self,
-        stored: u32,
-        rejected: u32,
-        on_probation: u32,
-        is_round_over: bool,
-    ) -> bool {
-        let [stored, rejected, on_probation] =
-            [stored, rejected, on_probation].map(|it| self.0.nodes(it));
-        let new = Marking::new(self.0.quorum, Duration::ZERO, Duration::ZERO, false);
-        Marking { stored, rejected, on_probation, ..new }.may_fill(is_round_over)
     }
 
     /// Returns how many requests a recipe may make in addition to the default budget, or -1 if it
@@ -227,9 +217,7 @@ impl Core {
         let Some(search) = &mut *self.0.search.borrow_mut() else { return };
         let (kind, after, target) = match search.next(duration(elapsed)) {
             semaphore::Step::Try(permit) => (StepKind::Attempt, Duration::ZERO, permit as u32),
-            semaphore::Step::Read { after, nodes } => {
-                (StepKind::Inspect, after, nodes.iter().map(bit).sum())
-            }
+            semaphore::Step::Read { after, nodes } => (StepKind::Inspect, after, bits(nodes)),
             semaphore::Step::Fail => (StepKind::Fail, Duration::ZERO, 0),
         };
         let [one, other] = search.queues.map(|it| it as f64);
@@ -299,9 +287,7 @@ impl Core {
         let now = self.0.now();
         let (kind, after, detail, obstacle) = match contest.next(now, random) {
             Step::Attempt { after } => (StepKind::Attempt, after, 0.0, 0),
-            Step::Look { after, nodes } => {
-                (StepKind::Inspect, after, nodes.iter().map(bit).sum::<u32>().into(), 0)
-            }
+            Step::Look { after, nodes } => (StepKind::Inspect, after, bits(nodes).into(), 0),
             Step::Done => (StepKind::Done, Duration::ZERO, 0.0, 0),
             Step::Running => (StepKind::Running, Duration::ZERO, 0.0, 0),
             Step::Blocked(obstacle) => {
@@ -313,6 +299,10 @@ impl Core {
         let spent = contest.spent_requests();
         steps.step(kind as i32, millis(after), detail, obstacle.into(), spent.into());
     }
+}
+
+fn write_round(steps: &Steps, end: i32, round: MarkRound) {
+    steps.step(end, millis(round.after), bits(round.nodes).into(), round.ttl.millis() as f64, 0.0);
 }
 
 fn write_op(output: &Output, name: Vec<u8>, op: Op) {

@@ -27,22 +27,21 @@ export function refuseShared({ shared }: LockOptions): void {
     if (shared) throw new InvalidRequestError(NOT_SHARED);
 }
 
-/**
- * Runs `use` with a `Core` of its own, which holds the state of one recipe call. The `Core` is
- * borrowed from the pool `idleCores`.
- */
-export async function withCore<T>(
-    { clock, core: clientCore, nodes, idleCores }: Context,
-    use: (core: Core) => Promise<T>,
-): Promise<T> {
+/** Borrows a `Core` from the pool `idleCores`, to hold the state of one recipe call. */
+export function borrowCore({ clock, core, nodes, idleCores }: Context): Core {
     // Take the class from the client's own `Core`. The client may come from another copy of the
     // package, and only that copy has loaded the module.
-    const Loaded = clientCore.constructor as typeof Core;
-    const core = idleCores.pop() ?? new Loaded(clock, nodes.length, hasIsolatedRequests());
+    const Loaded = core.constructor as typeof Core;
+    return idleCores.pop() ?? new Loaded(clock, nodes.length, hasIsolatedRequests());
+}
+
+/** Runs `use` with a borrowed `Core`. */
+export async function withCore<T>(context: Context, use: (core: Core) => Promise<T>): Promise<T> {
+    const core = borrowCore(context);
     try {
         return await use(core);
     } finally {
-        idleCores.push(core);
+        context.idleCores.push(core);
     }
 }
 

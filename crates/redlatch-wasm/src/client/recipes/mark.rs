@@ -1,6 +1,6 @@
 //! Records on the nodes that a job is done.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use futures_util::future::{LocalBoxFuture, select};
 use futures_util::stream::FuturesUnordered;
 use redlatch_core::internal::recipes::mark::{MarkEnd, MarkRound, Marking, NOT_MARKED};
 use redlatch_core::internal::recipes::once;
-use redlatch_core::internal::settings::{ASK_TIMEOUT, LATE_TIMER};
+use redlatch_core::internal::settings::ASK_TIMEOUT;
 use redlatch_core::{Instant, Loss, NodeId, Token};
 use redlatch_types::{Error, Resources, redact};
 
@@ -35,15 +35,15 @@ pub(super) async fn mark_done(
         client: client.clone(),
         resources: guard.resources().clone(),
         token,
-        since: Cell::new(client.now()),
+        since: client.now(),
         timeout: guard.node_timeout().max(ASK_TIMEOUT),
         errors: RefCell::new(vec![None; client.nodes.len()]),
     });
+    marking.first_timeout = Some(mark.timeout);
 
     let (caller, end) = oneshot::channel();
     client.in_background(async move {
         let pending = &mut Pending::new();
-        mark.begin(&mut marking, pending).await;
         let end = mark.run(&mut marking, pending, true).await;
 
         // Wait a little for the slower nodes if the client has no `wait_until`. The request may end
@@ -75,7 +75,7 @@ struct Mark {
     client: Rc<Inner>,
     resources: Resources,
     token: Token,
-    since: Cell<Instant>,
+    since: Instant,
     timeout: Duration,
     /// The error of each node's latest command.
     errors: RefCell<Vec<Option<String>>>,
@@ -85,25 +85,6 @@ struct Mark {
 type Pending = FuturesUnordered<LocalBoxFuture<'static, Option<(NodeId, bool)>>>;
 
 impl Mark {
-    /// Sends the first round of marks, and collects the replies.
-    ///
-    /// If a Worker's clock was frozen during the job, the round's commands time out immediately
-    /// (see `clock.rs`). In that case, this resets the round count and the start time. Without the
-    /// reset, marking would end before any node could reply, and the job would stay unmarked.
-    async fn begin(self: &Rc<Self>, marking: &mut Marking, pending: &mut Pending) {
-        let Ok(round) = marking.next(Duration::ZERO, true) else { return };
-        self.send(pending, round);
-        self.collect(marking, pending, false).await;
-
-        let elapsed = self.elapsed();
-        let has_reply = !marking.stored.union(marking.rejected).is_empty();
-        if !has_reply && elapsed > self.timeout + LATE_TIMER {
-            marking.rounds = 0;
-            marking.validity = marking.validity.saturating_sub(elapsed);
-            self.since.set(self.client.now());
-        }
-    }
-
     async fn run(
         self: &Rc<Self>,
         marking: &mut Marking,
@@ -111,7 +92,8 @@ impl Mark {
         is_awaited: bool,
     ) -> MarkEnd {
         loop {
-            let round = match marking.next(self.elapsed(), is_awaited) {
+            let elapsed = if marking.rounds == 0 { Duration::ZERO } else { self.elapsed() };
+            let round = match marking.next(elapsed, is_awaited) {
                 Ok(round) => round,
                 Err(end) => return end,
             };
@@ -169,6 +151,6 @@ impl Mark {
     }
 
     fn elapsed(&self) -> Duration {
-        self.client.now().saturating_duration_since(self.since.get())
+        self.client.now().saturating_duration_since(self.since)
     }
 }
