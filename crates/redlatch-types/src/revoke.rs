@@ -3,80 +3,69 @@
 use std::sync::Arc;
 
 use redlatch_core::internal::inspection::{Content, Sighting};
-use redlatch_core::internal::recipes::revoke::{Read, Revocation, RevocationEnd, Survey};
-use redlatch_core::{NodeId, NodeSet, Op, Quorum, Token};
+use redlatch_core::internal::recipes::revoke::{RevocationEnd, Survey};
+use redlatch_core::{NodeSet, Op, Quorum, Token};
 
 use crate::{Error, Found, Resources, Vote, Votes};
 
-/// A [`Revocation`] that keeps the nodes' replies for an error.
-#[derive(Debug)]
-pub struct Revoker {
-    survey: Survey<Vec<Read>>,
-    revocation: Revocation,
-    votes: Vec<Vote>,
+/// Replaces the holder's token with `token`. Returns `false` if the lock was free.
+///
+/// `replies` has each node's name with the keys that the driver has read there. `replace(nodes,
+/// op)` sends `op` for each key, and returns whether each of `nodes` has replaced one. A node's
+/// error is a [`Vote`].
+///
+/// # Errors
+/// [`Error::NotALock`] if a key may not be revoked, [`Error::NoQuorum`] if too few nodes reply.
+pub async fn revoke<R: Future<Output = Vec<Result<bool, Vote>>>>(
+    quorum: Quorum,
+    resources: Resources,
+    token: Token,
+    is_foreign: bool,
+    replies: Vec<(Arc<str>, Result<Vec<Sighting>, Vote>)>,
+    replace: impl Fn(NodeSet, Op) -> R,
+) -> Result<bool, Error> {
+    let mut reads = Vec::new();
+    let mut votes = Vec::new();
+    for (node, (name, reply)) in quorum.nodes().iter().zip(replies) {
+        match &reply {
+            Ok(keys) => reads.extend(keys.iter().map(|key| (node, Some(*key)))),
+            Err(_) => reads.push((node, None)),
+        }
+        votes.push((name, reply.err().unwrap_or(Vote::Rejected { remaining: None })));
+    }
+
+    let survey = Survey { token, is_foreign, reads };
+    let mut revocation = survey.begin(quorum).map_err(|content| {
+        let found = if content == Content::Foreign { Found::ExpiringText } else { Found::Record };
+        Error::NotALock { resources: resources.clone(), found }
+    })?;
+
+    loop {
+        let pass = match revocation.next_pass() {
+            Ok(pass) => pass,
+            Err(RevocationEnd::Revoked) => return Ok(true),
+            Err(RevocationEnd::Free) => return Ok(false),
+            Err(RevocationEnd::NoQuorum) => {
+                return Err(Error::NoQuorum { resources, votes: Votes::new(votes) });
+            }
+        };
+
+        let replies = replace(pass.nodes, survey.op(pass)).await;
+        for (node, reply) in pass.nodes.iter().zip(replies) {
+            revocation.handle_reply(node, reply.as_ref().ok().copied());
+            match reply {
+                Ok(true) => votes[node.index()].1 = Vote::Accepted,
+                Ok(false) => {}
+                Err(failure) => votes[node.index()].1 = failure,
+            }
+        }
+    }
 }
 
-impl Revoker {
-    /// Begins a revocation. `replies` has each node's keys, or the node's error as a vote.
-    ///
-    /// # Errors
-    /// If a key holds something that may not be revoked.
-    pub fn new(
-        quorum: Quorum,
-        token: Token,
-        is_foreign: bool,
-        replies: Vec<Result<Vec<Sighting>, Vote>>,
-    ) -> Result<Self, Found> {
-        let mut reads = Vec::new();
-        let mut votes = Vec::new();
-        for (node, reply) in quorum.nodes().iter().zip(replies) {
-            match &reply {
-                Ok(keys) => reads.extend(keys.iter().map(|key| (node, Some(*key)))),
-                Err(_) => reads.push((node, None)),
-            }
-            votes.push(reply.err().unwrap_or(Vote::Rejected { remaining: None }));
-        }
-
-        let survey = Survey { token, is_foreign, reads };
-        match survey.begin(quorum) {
-            Ok(revocation) => Ok(Self { survey, revocation, votes }),
-            Err(Content::Foreign) => Err(Found::ExpiringText),
-            Err(_) => Err(Found::Record),
-        }
-    }
-
-    /// Returns the nodes of the next pass and their command, or else the revocation's result.
-    pub fn next_pass(&mut self) -> Result<(NodeSet, Op), RevocationEnd> {
-        self.revocation.next_pass().map(|pass| (pass.nodes, self.survey.op(pass)))
-    }
-
-    /// Records whether a node has replaced a key, or the node's error as a vote.
-    pub fn handle_reply(&mut self, node: NodeId, reply: Result<bool, Vote>) {
-        self.revocation.handle_reply(node, reply.as_ref().ok().copied());
-        match reply {
-            Ok(true) => self.votes[node.index()] = Vote::Accepted,
-            Ok(false) => {}
-            Err(failure) => self.votes[node.index()] = failure,
-        }
-    }
-
-    /// Returns `true` if a lock was revoked, and `false` if it was free.
-    ///
-    /// # Errors
-    /// [`Error::NoQuorum`] with the `names` of the nodes, if too few have replied.
-    pub fn conclude(
-        self,
-        end: RevocationEnd,
-        resources: &Resources,
-        names: impl Iterator<Item = Arc<str>>,
-    ) -> Result<bool, Error> {
-        match end {
-            RevocationEnd::Revoked => Ok(true),
-            RevocationEnd::Free => Ok(false),
-            RevocationEnd::NoQuorum => {
-                let votes = Votes::new(names.zip(self.votes).collect());
-                Err(Error::NoQuorum { resources: resources.clone(), votes })
-            }
-        }
-    }
+/// Ignores a loss in the result of a revoked lock's release. The core's `revoke` module says why.
+///
+/// # Errors
+/// Any other error of the release.
+pub fn ignore_loss(released: Result<(), Error>) -> Result<(), Error> {
+    released.or_else(|error| if error.loss().is_some() { Ok(()) } else { Err(error) })
 }

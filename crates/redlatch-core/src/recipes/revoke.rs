@@ -10,11 +10,20 @@
 //! These passes also visit the nodes on which the first pass has replaced a key. A replaced key
 //! keeps its ttl, so a waiter's reservation is gone within 500 ms, and leaves the node free for a
 //! repair.
+//!
+//! To revoke a lock *now*, the driver then adopts the revoking token for [`RELEASE_TTL`], and
+//! releases it like any lock, which notifies the next waiter. That release reports a loss if the
+//! revoked lock was on only a minority of the nodes, so the driver ignores a loss.
+
+use core::time::Duration;
 
 use crate::command::{Op, Pattern};
 use crate::inspection::{Content, Sighting};
 use crate::lease::Token;
 use crate::quorum::{NodeId, NodeSet, Quorum};
+
+/// The ttl with which a driver adopts a revoked lock. It only has to outlast the release.
+pub const RELEASE_TTL: Duration = Duration::from_mins(1);
 
 /// What an operator wants revoked, and what the driver has read on the nodes.
 #[derive(Clone, Copy, Debug)]
@@ -43,9 +52,21 @@ impl<R: AsRef<[Read]>> Survey<R> {
             Some(_) | None => {}
         }
 
-        let mut revocation = Revocation::new(quorum, self.writers().count() as u32);
+        let mut revocation = Revocation {
+            quorum,
+            occupied: NodeSet::EMPTY,
+            writers: self.writers().count() as u32,
+            failed: NodeSet::EMPTY,
+            replaced: NodeSet::EMPTY,
+            stage: 0,
+            has_replaced: false,
+        };
         for (node, key) in self.reads.as_ref() {
-            revocation.handle_read(*node, key.map(|key| key.content() != Content::Free));
+            match key.map(|key| key.content()) {
+                Some(Content::Free) => {}
+                Some(_) => revocation.occupied.insert(*node),
+                None => revocation.failed.insert(*node),
+            }
         }
         Ok(revocation)
     }
@@ -74,20 +95,20 @@ impl<R: AsRef<[Read]>> Survey<R> {
 /// The progress of one revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Revocation {
-    pub quorum: Quorum,
+    quorum: Quorum,
     /// The nodes on which the driver has read a key.
-    pub occupied: NodeSet,
+    occupied: NodeSet,
     /// How many different writers the driver has read.
-    pub writers: u32,
+    writers: u32,
     /// The nodes that have failed a command. They get no further one: a node that could not be read
     /// may hold anything, such as an application's record.
-    pub failed: NodeSet,
+    failed: NodeSet,
     /// The nodes on which any pass has replaced a key.
     pub replaced: NodeSet,
     /// 0 before the first pass, and 1 during it. The passes for writer `i` have stage `i + 2`.
-    pub stage: u32,
+    stage: u32,
     /// Whether the current pass has replaced a key.
-    pub has_replaced: bool,
+    has_replaced: bool,
 }
 
 /// One pass. The driver sends [its command](Survey::op) for each key to `nodes`, and waits until
@@ -113,28 +134,6 @@ pub enum RevocationEnd {
 }
 
 impl Revocation {
-    #[must_use]
-    pub const fn new(quorum: Quorum, writers: u32) -> Self {
-        Self {
-            quorum,
-            occupied: NodeSet::EMPTY,
-            writers,
-            failed: NodeSet::EMPTY,
-            replaced: NodeSet::EMPTY,
-            stage: 0,
-            has_replaced: false,
-        }
-    }
-
-    /// Records whether a node had a key when the driver read it. `None` means that it has failed.
-    pub const fn handle_read(&mut self, node: NodeId, has_key: Option<bool>) {
-        match has_key {
-            Some(true) => self.occupied.insert(node),
-            Some(false) => {}
-            None => self.failed.insert(node),
-        }
-    }
-
     /// Records whether a node has replaced a key in this pass. `None` means that it has failed.
     pub const fn handle_reply(&mut self, node: NodeId, is_replaced: Option<bool>) {
         match is_replaced {

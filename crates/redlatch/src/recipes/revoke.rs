@@ -1,12 +1,12 @@
 //! Takes locks away from their holders, for operators.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlatch_core::internal::inspection::Sighting;
-use redlatch_core::{Op, Token};
-use redlatch_types::internal::Revoker;
+use redlatch_core::internal::recipes::revoke::RELEASE_TTL;
+use redlatch_core::{NodeSet, Op, Token};
+use redlatch_types::internal::{ignore_loss, revoke};
 use redlatch_types::{Error, Resources, Vote};
 
 use crate::client::Redlatch;
@@ -14,10 +14,6 @@ use crate::engine::{LockContext, command};
 use crate::lease::LeaseParts;
 use crate::node::{Connection, Node, NodeError, resp};
 use crate::{clock, inspect};
-
-/// The ttl of the lease that `revoke_now` builds in order to release the lock. It only has to
-/// outlast that release.
-const RELEASE_TTL: Duration = Duration::from_mins(1);
 
 impl Redlatch {
     /// Takes the lock on `resources` away from its holder. Returns `false` if the lock is free.
@@ -95,30 +91,18 @@ impl Redlatch {
 
         let (nodes, quorum) = (self.inner.nodes.clone(), self.inner.quorum);
         let keys = self.keys(&resources);
-        let revoke = async move {
+        let revoked = resources.clone();
+        let task = async move {
             let reads = join_all(nodes.iter().map(|node| read(&keys, node))).await;
-            let mut revoker = Revoker::new(quorum, token, is_foreign, reads)?;
-            loop {
-                let (ids, op) = match revoker.next_pass() {
-                    Ok(pass) => pass,
-                    Err(end) => return Ok((revoker, end)),
-                };
-
-                let replies = ids.iter().map(|id| replace(&nodes[id.index()], &keys, op));
-                for (id, reply) in ids.iter().zip(join_all(replies).await) {
-                    revoker.handle_reply(id, reply);
-                }
-            }
+            let reads = nodes.iter().map(|node| node.name().clone()).zip(reads).collect();
+            let pass = |ids: NodeSet, op| {
+                join_all(ids.iter().map(|id| replace(&nodes[id.index()], &keys, op)))
+            };
+            revoke(quorum, revoked, token, is_foreign, reads, pass).await
         };
-
-        let names = self.inner.nodes.iter().map(|node| node.name().clone());
-        let is_revoked = match self.spawn(revoke).await? {
-            Ok((revoker, end)) => revoker.conclude(end, &resources, names)?,
-            Err(found) => return Err(Error::NotALock { resources, found }),
-        };
+        let is_revoked = self.spawn(task).await??;
 
         if is_revoked && now {
-            // The keys have our token now, so a normal release frees them and notifies waiters.
             let valid_until = clock::system_time() + RELEASE_TTL;
             let parts = LeaseParts {
                 resources,
@@ -128,14 +112,7 @@ impl Redlatch {
                 valid_until,
                 probation: 0,
             };
-
-            // Ignore `Error::Lost`. The revoked key may have existed on only a minority of the
-            // nodes, and the release reports that as a loss.
-            if let Err(error) = self.release(&parts).await
-                && error.loss().is_none()
-            {
-                return Err(error);
-            }
+            ignore_loss(self.release(&parts).await)?;
         }
         Ok(is_revoked)
     }

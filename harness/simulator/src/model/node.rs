@@ -211,13 +211,6 @@ impl<const WAITERS: usize> NodeState<Cell<WAITERS>> {
     pub(crate) const fn reserve(&mut self, token: Token) {
         self.cell.key = Some(Key { token, expires_at: self.clock });
     }
-
-    /// Replaces the token in the key, if there is a key, and keeps the key's expiry.
-    pub(crate) const fn replace_token(&mut self, token: Token) {
-        if let Some(key) = &mut self.cell.key {
-            key.token = token;
-        }
-    }
 }
 
 /// Wraps `op` in a request without an id, since nodes ignore ids.

@@ -11,7 +11,7 @@
 //! - A repair and its reply can be delayed for any time. An extension gets its reply within its
 //!   tick or is lost, except for a bounded number of *late* extensions.
 //! - A rival takes a majority in one step, and releases it in one step.
-//! - A revoker runs the shipped [`Revocation`].
+//! - A revoker runs the shipped [`Survey`] and [`Revocation`], and the nodes run their commands.
 //! - The holder hands its lock over at most once, and only while a node is on probation. It does
 //!   not do so beside a standby, or if its extensions can be late.
 //! - Time ends after `Bounds::extensions` ticks, each of which has at most one renewal.
@@ -26,11 +26,14 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use redlatch_core::internal::Lock;
-use redlatch_core::internal::recipes::revoke::{Pass, Revocation};
+use redlatch_core::internal::inspection::Sighting;
+use redlatch_core::internal::recipes::revoke::{Pass, Read, Revocation, Survey};
+use redlatch_core::internal::wire::KeyState;
 use redlatch_core::{
-    CommandId, Config, Event, Instant, NodeId, NodeList, NodeSet, Op, Renewal, Reply, Token,
+    CommandId, Config, Event, Instant, NodeId, NodeList, NodeSet, Op, Pattern, Renewal, Reply,
+    Token,
 };
-use redlatch_node::internal::{Cell, is_reservation, reservation};
+use redlatch_node::internal::{Cell, reservation};
 
 use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, TICK_MS, TICK_NANOS};
 use super::client::nonce;
@@ -148,6 +151,9 @@ struct State {
     nodes: [NodeState<Cell<1>>; NODES],
     messages: Vec<Message>,
     opponent: Opponent,
+    /// What the revoker has read. The fingerprint omits it: the holder is the only writer, so the
+    /// revoker's commands follow from its `Revocation`.
+    survey: Option<Survey<[Read; NODES]>>,
     tenure: Tenure,
     /// Whether a standby may still reserve a node.
     has_standby: bool,
@@ -256,6 +262,7 @@ impl Narrow for Search<'_> {
             nodes: [NodeState::new(Cell::default(), 0, &[]); NODES],
             messages: Vec::new(),
             opponent: Opponent::Waiting,
+            survey: None,
             tenure: Tenure::Unbroken,
             has_standby: self.model == RepairModel::RevokedBesideStandby,
             may_hand_over: self.model.hands_over(),
@@ -495,7 +502,8 @@ impl Search<'_> {
     fn execute(&self, state: &mut State, node: NodeId, op: &Op) -> Reply {
         let node = &mut state.nodes[node.index()];
         if self.bug == Some(RepairBug::TakesAnyKey) && matches!(op, Op::Repair { .. }) {
-            node.replace_token(op.token());
+            let replace = Op::Replace { token: op.token(), old: Pattern::AnyToken };
+            *node = node.apply(&replace, Subscriber::Absent).map_or(*node, |(next, _)| next);
         }
 
         let Some((next, reply)) = node.apply(op, Subscriber::Absent) else { return Reply::Unknown };
@@ -592,15 +600,18 @@ impl Search<'_> {
 
     /// Lets the revoker read all nodes but one, in one step.
     fn begin_revocation(&self, state: &mut State, without: NodeId) {
-        let owner = |node: NodeId| state.nodes[node.index()].owner();
-        let has_writer = all_but(without).iter().filter_map(owner).any(|it| !is_reservation(&it));
-        let looks_again = has_writer && self.bug != Some(RepairBug::RevokerLooksOnce);
+        let reads = std::array::from_fn(|index| {
+            let (node, token) = (NodeId::new(index).unwrap_or(without), state.nodes[index].owner());
+            let remaining = token.map(|_| self.config.ttl().as_duration());
+            let key = KeyState { holder: token.map(|_| 0), remaining, fence: None };
+            (node, (node != without).then_some(Sighting { key, token }))
+        });
 
-        let mut revocation = Revocation::new(self.config.quorum(), looks_again.into());
-        for node in all_nodes() {
-            revocation.handle_read(node, (node != without).then(|| owner(node).is_some()));
+        let token = Token::revoking(nonce(OPPONENT, 1));
+        let survey = state.survey.insert(Survey { token, is_foreign: false, reads });
+        if let Ok(revocation) = survey.begin(self.config.quorum()) {
+            self.begin_pass(state, revocation);
         }
-        self.begin_pass(state, revocation);
     }
 
     fn begin_pass(&self, state: &mut State, mut revocation: Revocation) {
@@ -608,7 +619,8 @@ impl Search<'_> {
             if self.bug == Some(RepairBug::RevokerTrustsReplaced) {
                 pass.nodes = pass.nodes.minus(revocation.replaced);
             }
-            if !pass.nodes.is_empty() {
+            let is_skipped = pass.writer.is_some() && self.bug == Some(RepairBug::RevokerLooksOnce);
+            if !pass.nodes.is_empty() && !is_skipped {
                 state.opponent = Opponent::Revoking { revocation, pass };
                 return;
             }
@@ -621,14 +633,10 @@ impl Search<'_> {
     /// Runs the replacement of the current pass on `node`.
     fn revoke_on(&self, state: &mut State, node: NodeId) {
         let Opponent::Revoking { mut revocation, mut pass } = state.opponent else { return };
+        let Some(survey) = state.survey else { return };
 
-        let data = &mut state.nodes[node.index()];
-        let matches = |owner: Token| pass.writer.is_none() || owner.nonce() == nonce(HOLDER, 1);
-        let is_replaced = data.owner().is_some_and(matches);
-        if is_replaced {
-            data.replace_token(opponent_token());
-        }
-        revocation.handle_reply(node, Some(is_replaced));
+        let reply = self.execute(state, node, &survey.op(pass));
+        revocation.handle_reply(node, Some(matches!(reply, Reply::Accepted { .. })));
 
         pass.nodes.remove(node);
         if pass.nodes.is_empty() {

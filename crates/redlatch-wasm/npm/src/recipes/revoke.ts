@@ -6,6 +6,7 @@ import {
     Content,
     FOREIGN_TEXT,
     RECORD_TEXT,
+    RELEASE_TTL,
     REVOKED_MARK,
     RevocationEnd,
 } from "../base/constants.js";
@@ -20,12 +21,6 @@ import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
 import { type Sighting, inspectCommand, inspectNodes, keyOf } from "../quorum/inspect.js";
 import { keyIn, withCore } from "./shared.js";
-
-/**
- * With `now`, `revoke` adopts the revoked lock in order to release it. This is the lease time for
- * that adoption, which only has to be long enough for the release.
- */
-const RELEASE_MS = 10_000;
 
 const NONCE_BYTES = 16;
 
@@ -72,14 +67,11 @@ export async function revoke(
     if (end === RevocationEnd.Free) return false;
 
     if (now) {
-        // The lock is ours now, so it can be released as usual, which notifies the next waiter.
-        const lease: Adopted = { token, remaining: RELEASE_MS };
-        const ttl = 2 * RELEASE_MS;
+        // The core's `revoke` module explains this release, and why it ignores a loss.
+        const lease: Adopted = { token, remaining: RELEASE_TTL };
+        const ttl = 2 * RELEASE_TTL;
         const defaults = redlatch.withDefaults({});
         const hold = redlatch.adoptHold(context, names, ttl, defaults, lease, { isInternal: true });
-
-        // Ignore a loss. If the revoked lock was on only a minority of the nodes, most nodes lack
-        // our token, and the release reports that as a loss.
         await hold.release().catch((error) => hold.loss ?? Promise.reject(error));
     }
     return true;

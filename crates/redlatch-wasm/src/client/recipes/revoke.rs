@@ -1,21 +1,16 @@
 //! Takes locks away from their holders, for operators.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use redlatch_core::internal::inspection::Sighting;
+use redlatch_core::internal::recipes::revoke::RELEASE_TTL;
 use redlatch_core::internal::settings::ASK_TIMEOUT;
-use redlatch_core::{Lease, Op, Response, Session, Token};
-use redlatch_types::internal::Revoker;
+use redlatch_core::{Lease, NodeSet, Op, Response, Session, Token};
+use redlatch_types::internal::{ignore_loss, revoke};
 use redlatch_types::{Error, Options, Resources, Vote};
 
 use crate::client::{Guard, Inner, Redlatch, host::Host};
 use crate::driver::Driver;
 use crate::nodes::NodeError;
-
-/// The ttl of a temporary lease: `revoke_now` deletes a revoked lock by adopting it as a lease and
-/// releasing that. The lease only has to outlast the release.
-const RELEASE_TTL: Duration = Duration::from_mins(1);
 
 impl Redlatch {
     /// Takes the lock on `resources` away from its holder. Returns `false` if the lock is free.
@@ -95,42 +90,20 @@ impl Redlatch {
         let token = Token::revoking(inner.nonce()?);
         let read = async |node| inner.read_keys(node, &resources).await.map_err(failure);
         let reads = join_all((0..inner.nodes.len()).map(read)).await;
-        let mut revoker = match Revoker::new(inner.quorum, token, is_foreign, reads) {
-            Ok(revoker) => revoker,
-            Err(found) => return Err(Error::NotALock { resources, found }),
-        };
-
-        let end = loop {
-            let (nodes, op) = match revoker.next_pass() {
-                Ok(pass) => pass,
-                Err(end) => break end,
-            };
-
-            let replies = nodes.iter().map(|it| inner.replace(it.index(), &resources, op));
-            for (node, reply) in nodes.iter().zip(join_all(replies).await) {
-                revoker.handle_reply(node, reply.map_err(failure));
-            }
-        };
-
-        let names = inner.nodes.iter().map(|node| node.name.clone());
-        let is_revoked = revoker.conclude(end, &resources, names)?;
+        let reads = inner.nodes.iter().map(|node| node.name.clone()).zip(reads).collect();
+        let replace = async |node, op| inner.replace(node, &resources, op).await.map_err(failure);
+        let pass = |nodes: NodeSet, op| join_all(nodes.iter().map(|it| replace(it.index(), op)));
+        let is_revoked =
+            revoke(inner.quorum, resources.clone(), token, is_foreign, reads, pass).await?;
 
         if is_revoked && now {
-            // The keys have our token now, so a normal release frees them and notifies waiters.
             let config = Options::new(RELEASE_TTL).config(inner.quorum)?;
             let now = inner.now();
             let lease = Lease { token, fence: None, valid_until: now.saturating_add(RELEASE_TTL) };
 
             let host = Host::adopting(inner.clone(), resources, &lease);
             let session = Session::adopt(config, now, &lease);
-            let released = Guard::new(Driver::new(host, target, session)).release().await;
-            // Ignore `Error::Lost`. The release reports it if a majority has no key to delete, and
-            // the revoked lock may have been on only a minority of the nodes.
-            if let Err(error) = released
-                && error.loss().is_none()
-            {
-                return Err(error);
-            }
+            ignore_loss(Guard::new(Driver::new(host, target, session)).release().await)?;
         }
         Ok(is_revoked)
     }
