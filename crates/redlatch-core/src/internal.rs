@@ -26,14 +26,14 @@ export!(address resp);
 /// All of [`crate::wire`], with the scripts, batches and diagnoses.
 pub mod wire {
     pub use crate::wire::call::MISSING_SCRIPT;
-    pub use crate::wire::decode::{KeyState, node_time};
+    pub use crate::wire::decode::{KeyState, after_replay, node_time};
     pub use crate::wire::diagnosis::{Diagnosis, STALE_CONNECTION};
     pub use crate::wire::encode::encode_declare_fresh;
     pub use crate::wire::keys::{CLIENT_NAME_RETENTION, MARKER, QUARANTINE, slot};
     pub use crate::wire::script::*;
     pub use crate::wire::{
-        Answer, Args, Compare, Dialect, FORMAT, Form, Keys, KeysError, ScriptCall, ScriptFailure,
-        Value, Wire, WireError, is_denied, is_passing,
+        Answer, Args, Compare, Dialect, Form, Keys, KeysError, ScriptCall, ScriptFailure, Value,
+        Wire, WireError, is_denied, is_passing,
     };
 
     pub mod batch {

@@ -247,6 +247,14 @@ pub fn node_time(reply: &Value<'_>) -> Option<u64> {
     }
 }
 
+/// Corrects the reply to a replayed command. A release may find no key because its first copy has
+/// deleted the key, so that rejection does not show a loss.
+#[must_use]
+pub const fn after_replay(op: &Op, reply: Reply) -> Reply {
+    let has_found_no_key = matches!((op, reply), (Op::Release { .. }, Reply::Rejected { .. }));
+    if has_found_no_key { Reply::Accepted { fence: None } } else { reply }
+}
+
 fn number(fence: i64) -> Option<Fence> {
     u64::try_from(fence).ok().and_then(Fence::new)
 }
