@@ -129,6 +129,25 @@ for (const [fault, ms] of [["Clock +2 s", 3_000], ["Clock drift ×5", 3_500]]) {
     });
 }
 
+test("the buttons stay in place while the same fault strikes three clocks", async (t) => {
+    const { root, press, strike, tips } = await open(t);
+    const place = () => root.locator(".faults").evaluate((faults) => faults.getBoundingClientRect().top + scrollY);
+    await press("No faults");
+    const before = await place();
+    await strike(3_000, onThreeNodes("Clock +2 s"));
+    assert.equal(await place(), before);
+    assert.equal((await tips(/^node 1, node 2, node 3: clock/)).length, 1);
+});
+
+test("a grant that a pause has delayed is blamed on that pause", async (t) => {
+    const { strike, press, assertReason } = await open(t);
+    await press("No faults");
+    await strike(700, [1, 2, 3, 4, 5].map((node) => `Clock drift ×5 ${node}`));
+    await strike(2_100, ["Pause client A", "Pause client B"]);
+    await strike(5_300, ["Pause client B", "Pause client A"]);
+    await assertReason(NAIVE, /^[AB] was paused for longer/, FENCE);
+});
+
 test("the bars have a legend", async (t) => {
     const { root } = await open(t);
     const legend = await root.getByRole("list", { name: "Legend" }).innerText();

@@ -85,11 +85,12 @@ test("the search finds a page", async () => {
     close();
 });
 
-test("no code of the quick start is cut off on a laptop", async () => {
+test("no code of the quick start is cut off or wrapped on a laptop", async () => {
     const { origin, close } = await serve(html);
     const page = await browser.newPage({ viewport: LAPTOP });
     await page.goto(`${origin}/quick-start.html`);
     await untilReady(page);
+    await page.addStyleTag({ content: ".vp-doc pre code { white-space: pre !important }" });
     const blocks = page.locator(".vp-doc pre");
     const cutOff = () => blocks.evaluateAll((all) => all.filter((block) => block.scrollWidth > block.clientWidth).map((block) => block.textContent));
     assert.deepEqual(await cutOff(), []);
@@ -97,6 +98,17 @@ test("no code of the quick start is cut off on a laptop", async () => {
     // The canary.
     await blocks.first().locator(".line").first().evaluate((line) => line.append("x".repeat(90)));
     assert.equal((await cutOff()).length, 1);
+    await page.close();
+    close();
+});
+
+test("the long lines of a guide are wrapped on a laptop", async () => {
+    const { origin, close } = await serve(html);
+    const page = await browser.newPage({ viewport: LAPTOP });
+    await page.goto(`${origin}/using.html`);
+    await untilReady(page);
+    const overflows = await page.locator(".vp-doc pre").evaluateAll((all) => all.map((block) => block.scrollWidth - block.clientWidth));
+    assert.equal(Math.max(...overflows), 0);
     await page.close();
     close();
 });

@@ -62,7 +62,8 @@ function play() {
     isPlaying.value = true;
     let last = performance.now();
     const advance = (time) => {
-        now.value = Math.min(LENGTH, now.value + (time - last) * MS);
+        // The first frame's time can lie before the call of `play`.
+        now.value = Math.min(LENGTH, now.value + Math.max(0, time - last) * MS);
         last = time;
         isPlaying.value = now.value < LENGTH;
         if (isPlaying.value) frame = requestAnimationFrame(advance);
@@ -216,8 +217,9 @@ onUnmounted(() => {
 .playground .locks {
     margin: 24px 0 8px;
 }
+/* It has room for a row of clock faults, so that the buttons below do not move between clicks. */
 .playground .pictures {
-    min-height: 307px;
+    min-height: 336px;
 }
 /* It has room for a sentence, so that the buttons below do not move when one appears. */
 .playground .reasons {

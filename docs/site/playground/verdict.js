@@ -46,15 +46,15 @@ export function verdictOf(story, lock, now) {
 const counted = (count, one, many) => `${count} ${count === 1 ? one : many}`;
 
 /**
- * Returns the grants that came while another client was still at work, each with that client's
- * `lease`, which may have ended.
+ * Returns the grants that a `rival` got while another client was still at work, each with that
+ * client's `lease`, which may have ended.
  */
 function overlapsOf(story) {
     const jobs = story.leases.map((lease) => ({ lease, end: endOfWork(story, lease) }));
     return story.leases.flatMap(({ client, from: at }) =>
         jobs
             .filter(({ lease, end }) => lease.client !== client && lease.from <= at && at < end)
-            .map(({ lease }) => ({ at, lease, isHeld: at < lease.to })));
+            .map(({ lease }) => ({ at, lease, rival: client, isHeld: at < lease.to })));
 }
 
 /** Work ends when its client has released the lock or learned of its loss, and has written. */
@@ -74,17 +74,20 @@ function nodeFaults({ nodes, faults }, from, to) {
 }
 
 /** @returns {Reason} */
-function explain(story, { isNaive, isGuarded }, { at, lease, isHeld }) {
+function explain(story, { isNaive, isGuarded }, { at, lease, rival, isHeld }) {
     const who = nameOf(story, lease.client);
     const { hasRestart, hasFastClock } = nodeFaults(story, lease.from - ATTEMPT, at);
     const pause = story.lanes[lease.client].paused.find(({ from, to }) => from <= at && to >= lease.from);
     // The naive lock's lease has no end, so go by the ttl of its keys.
     const hasRunOut = isNaive ? at >= Math.min(lease.from, pause?.from ?? Infinity) + TTL : !isHeld;
     const isPauseToBlame = pause && (hasRunOut || !(hasRestart || hasFastClock));
+    // A client that is paused while the nodes' replies are in flight wakes up with expired keys.
+    const isGrantStale = isHeld && !pause && !hasRestart && !hasFastClock;
 
-    if (isPauseToBlame) {
+    if (isPauseToBlame || isGrantStale) {
+        const paused = isGrantStale ? nameOf(story, rival) : who;
         const limit = isNaive ? "and this lock has no fence, so use one that lets you" : "which no lock can prevent, so";
-        return { cause: `${who} was paused for longer than its lock lasted, ${limit}`, remedy: isNaive ? FENCE : toProtectData(FENCE) };
+        return { cause: `${paused} was paused for longer than its lock lasted, ${limit}`, remedy: isNaive ? FENCE : toProtectData(FENCE) };
     }
     if (!isHeld) {
         return { cause: `${who}'s lock had ended before its last write arrived, so`, remedy: toProtectData(CLAIM) };

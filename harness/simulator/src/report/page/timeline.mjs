@@ -73,8 +73,8 @@ const widthOf = (text) => text.length * LETTER + 10;
 const cross = (x, y, kind = "cross", size = 4) =>
   tag("path", { class: kind, d: `M${round(x - size)} ${round(y - size)}l${size * 2} ${size * 2}m0 ${-size * 2}l${-size * 2} ${size * 2}` });
 
-/** Removes the target from a fault's text: `c1: pause` becomes `pause`. */
-const withoutName = (text) => text.replace(/^\S+: /, "");
+/** Removes the target from a fault's text: `c1: pause` and `node 1: pause` become `pause`. */
+const withoutName = (text) => text.replace(/^(?:node )?\S+: /, "");
 
 const HEAD = 36, PAD = 8;
 const CLIENT = 36, BAR = 22, ACCESS = 28, KEY = 15, FAULT = 17;
