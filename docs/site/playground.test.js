@@ -148,6 +148,12 @@ test("a grant that a pause has delayed is blamed on that pause", async (t) => {
     await assertReason(NAIVE, /^[AB] was paused for longer/, FENCE);
 });
 
+test("a key's tooltip names its client as the lanes do", async (t) => {
+    const { tips } = await open(t);
+    const owners = (await tips(/the key (of|for)/)).map((tip) => /the key \w+ (\w+)/.exec(tip)[1]);
+    assert.deepEqual(new Set(owners), new Set(["A", "B", "C"]));
+});
+
 test("the bars have a legend", async (t) => {
     const { root } = await open(t);
     const legend = await root.getByRole("list", { name: "Legend" }).innerText();

@@ -227,7 +227,8 @@ export function draw(story, { width = 960, from = 0, to = 1, details = true, cur
       if (story.resources > 1) names.push(tag("text", { class: "row", x: gutter - 6, y: at + 11 }, `r${resource}`));
       for (const key of keys[resource] ?? []) {
         const who = key.owner.split(".")[0], isKept = key.owner.endsWith("/0");
-        const tip = `${name} ${isKept ? `keeps the key for ${key.owner.split("/")[0]}, who waits` : `has the key of ${key.owner}`}: ${stretch(key)}`;
+        const owner = history.names?.[who] ?? key.owner;
+        const tip = `${name} ${isKept ? `keeps the key for ${owner.split("/")[0]}, who waits` : `has the key of ${owner}`}: ${stretch(key)}`;
         const texts = isKept ? [`for ${nameOf(story, who)}`] : details ? [key.owner, nameOf(story, who)] : [nameOf(story, who)];
         bar(key, at, KEY - 2, `${isKept ? "kept" : "key"} f${hueOf(who)}`, { texts, tip, text: isKept ? "" : "on", corner: 2 });
       }
