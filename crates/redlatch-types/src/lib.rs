@@ -34,6 +34,6 @@ pub use votes::{Vote, Votes};
 pub mod internal {
     pub use crate::inspection::{lock_state, node_state};
     pub use crate::keys::{client_key, settings_key};
-    pub use crate::revoke::{ignore_loss, revoke};
+    pub use crate::revoke::revoke;
     pub use crate::semaphore::{Permits, find_permit};
 }

@@ -61,11 +61,3 @@ pub async fn revoke<R: Future<Output = Vec<Result<bool, Vote>>>>(
         }
     }
 }
-
-/// Ignores a loss in the result of a revoked lock's release. The core's `revoke` module says why.
-///
-/// # Errors
-/// Any other error of the release.
-pub fn ignore_loss(released: Result<(), Error>) -> Result<(), Error> {
-    released.or_else(|error| if error.loss().is_some() { Ok(()) } else { Err(error) })
-}

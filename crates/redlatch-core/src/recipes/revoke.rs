@@ -12,8 +12,7 @@
 //! repair.
 //!
 //! To revoke a lock *now*, the driver then adopts the revoking token for [`RELEASE_TTL`], and
-//! releases it like any lock, which notifies the next waiter. That release reports a loss if the
-//! revoked lock was on only a minority of the nodes, so the driver ignores a loss.
+//! releases it like any lock, which notifies the next waiter.
 
 use core::time::Duration;
 

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use redlatch_core::internal::inspection::Sighting;
 use redlatch_core::internal::recipes::revoke::RELEASE_TTL;
 use redlatch_core::{NodeSet, Op, Token};
-use redlatch_types::internal::{ignore_loss, revoke};
+use redlatch_types::internal::revoke;
 use redlatch_types::{Error, Resources, Vote};
 
 use crate::client::Redlatch;
@@ -112,7 +112,7 @@ impl Redlatch {
                 valid_until,
                 probation: 0,
             };
-            ignore_loss(self.release(&parts).await)?;
+            self.release(&parts).await?;
         }
         Ok(is_revoked)
     }

@@ -67,12 +67,12 @@ export async function revoke(
     if (end === RevocationEnd.Free) return false;
 
     if (now) {
-        // The core's `revoke` module explains this release, and why it ignores a loss.
+        // The core's `revoke` module explains this release.
         const lease: Adopted = { token, remaining: RELEASE_TTL };
         const ttl = 2 * RELEASE_TTL;
         const defaults = redlatch.withDefaults({});
         const hold = redlatch.adoptHold(context, names, ttl, defaults, lease, { isInternal: true });
-        await hold.release().catch((error) => hold.loss ?? Promise.reject(error));
+        await hold.release();
     }
     return true;
 }

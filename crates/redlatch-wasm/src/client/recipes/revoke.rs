@@ -5,7 +5,7 @@ use redlatch_core::internal::inspection::Sighting;
 use redlatch_core::internal::recipes::revoke::RELEASE_TTL;
 use redlatch_core::internal::settings::ASK_TIMEOUT;
 use redlatch_core::{Lease, NodeSet, Op, Response, Session, Token};
-use redlatch_types::internal::{ignore_loss, revoke};
+use redlatch_types::internal::revoke;
 use redlatch_types::{Error, Options, Resources, Vote};
 
 use crate::client::{Guard, Inner, Redlatch, host::Host};
@@ -103,7 +103,7 @@ impl Redlatch {
 
             let host = Host::adopting(inner.clone(), resources, &lease);
             let session = Session::adopt(config, now, &lease);
-            ignore_loss(Guard::new(Driver::new(host, target, session)).release().await)?;
+            Guard::new(Driver::new(host, target, session)).release().await?;
         }
         Ok(is_revoked)
     }
