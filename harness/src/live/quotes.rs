@@ -44,6 +44,8 @@ pub(crate) fn remove_from_case(case: &mut Case) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::{Invariant, Violation};
+    use crate::report::{Occurrences, timeline_html};
 
     #[test]
     fn only_the_words_of_the_harness_remain() {
@@ -56,5 +58,19 @@ mod tests {
         ] {
             assert_eq!(remove(&text), expected);
         }
+    }
+
+    #[test]
+    fn a_timeline_quotes_nothing_in_its_list_of_problems() {
+        let story = format!("c0 failed: {}", quote("from-a-dot-env-file"));
+        let example = Violation { invariant: Invariant::Mutex, time: 0, client: None, story };
+        let problem =
+            Occurrences { name: "two holders", is_warning: false, example, repeats: Vec::new() };
+        let mut case = Case { problems: vec![problem], ..Case::default() };
+        assert!(timeline_html(&case).contains("from-a-dot-env-file"));
+
+        remove_from_case(&mut case);
+        let page = timeline_html(&case);
+        assert!(page.contains("c0 failed: “…”") && !page.contains("from-a-dot-env-file"));
     }
 }
