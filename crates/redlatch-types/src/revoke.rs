@@ -8,6 +8,9 @@ use redlatch_core::{NodeSet, Op, Quorum, Token};
 
 use crate::{Error, Found, Resources, Vote, Votes};
 
+/// The keys that a driver has read on one node, or the node's error.
+type Keys = Result<Vec<Sighting>, Vote>;
+
 /// Replaces the holder's token with `token`. Returns `false` if the lock was free.
 ///
 /// `replies` has each node's name with the keys that the driver has read there. `replace(nodes,
@@ -21,7 +24,7 @@ pub async fn revoke<R: Future<Output = Vec<Result<bool, Vote>>>>(
     resources: Resources,
     token: Token,
     is_foreign: bool,
-    replies: Vec<(Arc<str>, Result<Vec<Sighting>, Vote>)>,
+    replies: Vec<(Arc<str>, Keys)>,
     replace: impl Fn(NodeSet, Op) -> R,
 ) -> Result<bool, Error> {
     let mut reads = Vec::new();
