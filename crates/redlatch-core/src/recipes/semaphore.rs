@@ -338,8 +338,10 @@ impl Search {
 
         // If the wait ends during an outage, read all nodes. A single node may have stayed up
         // throughout, so its reply would not show that a majority is back.
+        // Nor would it show that an outage has begun while a spent budget kept the call silent.
+        let is_after_silence = delay.min(left) > nanos(MAX_POLL_DELAY);
         let nodes = self.waiting.nodes_to_read(self.responsive, self.reads);
-        let nodes = nodes.filter(|_| !self.ends_in_outage());
+        let nodes = nodes.filter(|_| !self.ends_in_outage() && !is_after_silence);
         self.read(delay.min(left), nodes.unwrap_or(self.quorum.nodes()))
     }
 

@@ -73,7 +73,9 @@ fn an_outage_is_not_called_a_full_semaphore() {
         assert_eq!(runs().map(|(scenario, seed)| misled(scenario, seed)).sum::<usize>(), 0);
 
         let bug = Some(Bug::OneReplyIsEnough);
-        assert!(runs().any(|(it, seed)| Scenario { bug, ..it }.run(seed).0.iter().any(is_misled)));
+        // The bug misleads few calls, so search more seeds.
+        let mut search = seeds(50).flat_map(|seed| runs().map(move |(it, _)| (it, seed)));
+        assert!(search.any(|(it, seed)| Scenario { bug, ..it }.run(seed).0.iter().any(is_misled)));
     }
 }
 
