@@ -336,7 +336,9 @@ impl Holder<'_> {
         let granted_at = self.tenure.lease.start;
 
         let hears_others = self.is_connected(plan, &self.acquiring(), |node| node != crash.node);
-        let has_doubt = granted_at < crash.back_at + self.call.ttl.max(60 * SECOND);
+        // The doubt follows the attempt's ttl, and a job's attempt is a claim of a few seconds.
+        let ttl = if self.call.kind == Kind::Job { 0 } else { self.call.ttl };
+        let has_doubt = granted_at < crash.back_at + ttl.max(60 * SECOND);
         plan.nodes >= 3
             && (granted_at < crash.at || self.has_rule(plan) && hears_others && has_doubt)
     }
