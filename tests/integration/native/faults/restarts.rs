@@ -2,11 +2,11 @@
 
 use futures_util::future::join_all;
 use redlatch::{Error, Loss};
-use redlatch_tests::eventually;
+use redlatch_tests::{Owner, eventually};
 
 use crate::support::{
-    FOREVER, HOUR, assert_granted, builder, calls_of, client, contended, ends, options, patient,
-    ready, start, take,
+    FOREVER, HOUR, assert_granted, builder, calls_of, client, contended, ends, load_scripts,
+    options, patient, ready, start, take,
 };
 
 #[tokio::test]
@@ -44,16 +44,22 @@ async fn one_restart_of_three_gives_a_lock_on_two_nodes_no_second_holder() {
     let (cluster, holder) = start(3);
     let rival = ready(builder(&cluster)).await;
     take(&cluster[2], "job");
-    let _guard = holder.acquire("job", options()).await.expect("two nodes are free");
+    let guard = holder.acquire("job", options()).await.expect("two nodes are free");
+    eventually("the third node has rejected it", async || !guard.non_voting_nodes().is_empty())
+        .await;
     cluster[2].command(&["DEL", "job"]);
 
     cluster[0].restart();
+    // After `NOSCRIPT`, the rival's second attempt can overtake its release, and meet its own key.
+    cluster.iter().for_each(load_scripts);
     let message = contended(rival.try_acquire("job", patient()).await).to_string();
     let restarted = format!("{} may have lost the holder's key in a restart", cluster[0].addr());
     assert!(message.contains(&restarted) && message.contains("revoke --now"), "{message}");
     assert_granted(rival.try_acquire("other", patient())).await;
 
     client(&cluster).revoke_now("job").await.expect("a revocation");
+    eventually("the release has landed", async || cluster[1].owner_of("job") == Owner::Nobody)
+        .await;
     assert_granted(rival.try_acquire("job", patient())).await;
 }
 
