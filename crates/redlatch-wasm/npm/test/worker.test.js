@@ -183,7 +183,8 @@ function testLocks(site) {
         const failOver = async () => {
             await server.database.set(t.name, "another holder", "PX", 600_000);
             routes[0].client.end();
-            await until("the Worker has noticed", () => routes[0].client.closed);
+            // After a minute, the Worker would close the connection as idle.
+            await until("the Worker has noticed", () => routes[0].client.closed, 45_000);
         };
         const address = `redis://:sesame@${HOST}:${port}/${database}`;
         assert.match(await lock({ address }, failOver), LOST_LOCK);

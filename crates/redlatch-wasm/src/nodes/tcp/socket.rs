@@ -36,6 +36,8 @@ extern "C" {
     type Reader;
     #[wasm_bindgen(method, catch)]
     fn read(this: &Reader) -> Result<Thenable, JsValue>;
+    #[wasm_bindgen(method, getter)]
+    fn closed(this: &Reader) -> Thenable;
 
     type Writer;
     #[wasm_bindgen(method, catch)]
@@ -44,7 +46,7 @@ extern "C" {
     /// A promise whose callbacks are JavaScript functions.
     type Thenable;
     #[wasm_bindgen(method)]
-    fn then(this: &Thenable, on_value: &JsValue, on_error: &JsValue);
+    fn then(this: &Thenable, on_value: &JsValue, on_error: &JsValue) -> Thenable;
 }
 
 pub(super) struct Socket {
@@ -76,7 +78,7 @@ impl Socket {
             set(&options, "secureTransport", &if needs_tls { "on" } else { "off" }.into());
             // Without `allowHalfOpen`, workerd 1.20260426 leaks each socket, even a closed one. The
             // workerd release of 2026-12-29 has no such leak. With the option, EOF does not close
-            // the socket, but the timer of `close_after` does.
+            // the socket, so `opened` arranges that.
             set(&options, "allowHalfOpen", &true.into());
             connect(address, &options)
         };
@@ -103,7 +105,11 @@ impl Socket {
         }
 
         let streams = readable.reader().ok().zip(writable.writer().ok()).ok_or(NO_SOCKET)?;
-        self.streams.get_or_init(|| streams);
+        let (reader, _) = self.streams.get_or_init(|| streams);
+        if get(&handle, "close").is_function() {
+            let ignore = method(&Array::new(), "push");
+            reader.closed().then(&method(&handle, "close"), &ignore).then(&ignore, &ignore);
+        }
         self.handle.replace(handle.clone());
         settled(get(&handle, "opened")).await.map(drop)
     }
