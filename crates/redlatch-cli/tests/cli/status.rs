@@ -31,6 +31,8 @@ fn a_lock_is_free_held_and_free_again() {
 fn its_json_has_the_documented_fields() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
+    // The counters are ahead of every clock, so a node that replies late has the same fence too.
+    cluster.command(&["SET", "redlatch:fence:{job}", "4000000000000000"]);
     let mut running =
         start_script(&cluster, &["run", "job"], "echo $REDLATCH_FENCE; exec sleep 600");
     let fence = running.line();
