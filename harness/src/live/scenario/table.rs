@@ -48,7 +48,7 @@ pub(in crate::live) const RANDOM: Scenario =
 /// Every scenario.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
-        holds: "everything, and no command would do problem if it were late",
+        holds: "everything, and no command would do harm if it were late",
         focus: Focus::Commands,
         ..CALM
     },
