@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::io::Write;
 use std::net::TcpStream;
+use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -177,11 +178,9 @@ impl Redlock {
                     answers <= self.nodes.len() / 2 || self.traits.is(Style::BusyIsError);
                 return Err(if is_outage { Failure::Unavailable } else { Failure::Contended });
             }
-            // Add jitter, so that clients do not split the vote repeatedly. Deliberately use a
-            // timed wait of the standard library. Such a wait can hang under a faked clock, so it
-            // lets a test check that the harness's clock faults do not hang a client.
+            // Add jitter, so that clients do not split the vote repeatedly.
             let most = if self.traits.is(Style::SlowRetries) { SLOW_RETRY_MS } else { RETRY_MS };
-            thread::park_timeout(Duration::from_millis(1 + now_ns() / 1_000 % most));
+            pause(Duration::from_millis(1 + now_ns() / 1_000 % most));
         }
     }
 
@@ -435,6 +434,14 @@ impl Node {
         }
         Ok(T::from_redis_value(reply?.extract_error()?)?)
     }
+}
+
+/// Sleeps in a timed wait of the standard library. Such a wait can hang under a faked clock, so it
+/// lets a test check that the harness's clock faults do not hang a client.
+fn pause(length: Duration) {
+    // `park_timeout` would return at once, because `thread::scope` has unparked this thread.
+    let (_sender, nothing) = mpsc::channel::<()>();
+    let _ = nothing.recv_timeout(length);
 }
 
 /// Returns the wall clock time `after` from now, in Unix milliseconds.
