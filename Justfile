@@ -108,7 +108,7 @@ test-seeds: simulate-npm
 # Run cells of the load map, and the oracle, with each client, e.g. `just test-load-map "300ms restart" 0`
 test-load-map $REDLATCH_LOAD_MAP="all" $REDLATCH_LOAD_ORACLE="400": (simulate-npm "--seeds=1")
     cargo test --locked --profile quick --no-fail-fast \
-        -p redlatch-tests -p redlatch-simulator -p redlatch-wasm --features redlatch-simulator/client \
+        -p redlatch -p redlatch-simulator -p redlatch-wasm --features redlatch/clock-faults,redlatch-simulator/client \
         --test virtual_time --test worlds --test client -- load_map fixed_window --nocapture
     node tests/simulation/load.test.js
 

@@ -11,6 +11,11 @@ set -euo pipefail
 out="${CARGO_TARGET_DIR:-$root/target}/bare"
 mkdir -p "$out"
 
+build_core() {
+    cargo build --locked --quiet -p redlatch-core --target-dir "$out" \
+        --config profile.dev.package.redlatch-core.opt-level=0 "$@"
+}
+
 # link NAME [RUSTC ARGUMENTS]: a program without std around the source lines on standard input.
 link() {
     local name=$1
@@ -37,13 +42,13 @@ if ! has_target "$bare_target"; then
     say "no-std: Rust's core library for $bare_target is missing; run: just setup"
     exit 1
 fi
-cargo build --locked --quiet -p redlatch-core --target "$bare_target" --target-dir "$out"
+build_core --target "$bare_target"
 say "no-std: redlatch-core builds for $bare_target"
 
 must_fail uses_alloc "no global memory allocator found" <<<'#![no_std] extern crate alloc;'
 # shellcheck disable=SC2016 # the compiler's own backquotes
 must_fail uses_std 'found duplicate lang item `panic_impl`' <<<'#![no_std] extern crate std;'
 
-cargo build --locked --quiet -p redlatch-core --target-dir "$out"
+build_core
 link uses_core --extern redlatch_core="$out/debug/libredlatch_core.rlib" <<<'#![no_std] extern crate redlatch_core;'
 say "no-std: redlatch-core links without std and without an allocator"

@@ -8,7 +8,7 @@ set -euo pipefail
 # These few calls save less time than the optimizer takes.
 modules=$(build_for_wasm build --quiet --message-format=json-render-diagnostics \
     -p redlatch-conformance --bin redlatch-conformance --example tcp_worker -p redlatch-wasm --test edge \
-    --config=profile.dev.package.redlatch-{core,node}.opt-level=0 |
+    --config=profile.dev.package.redlatch-{core,node,wasm}.opt-level=0 |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 
 for name in edge conformance; do

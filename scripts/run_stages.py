@@ -229,8 +229,10 @@ def run_all(run: Callable[[str], Result], stages: list[str]) -> list[Result]:
 
 
 def may_overlap(one: str, other: str) -> bool:
-    # Others wait for some background stages, so those do not share the idle time.
     both = STAGES[one], STAGES[other]
+    if any(it.is_alone for it in both):
+        return False
+    # Others wait for some background stages, so those do not share the idle time.
     if all(it.is_background for it in both) and any(it.is_needed or it.not_beside for it in both):
         return False
     is_excluded = other in STAGES[one].not_beside.split() or one in STAGES[other].not_beside.split()

@@ -14,7 +14,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -34,6 +34,8 @@ class Stage:
     needs: str = ""
     # It never runs at the same time as these. Whichever is ready first goes first.
     not_beside: str = ""
+    # It has the machine to itself.
+    is_alone: bool = False
     # Others wait for it, so its output is shown.
     is_needed: bool = False
     # It only computes, so it yields the processors to servers and to tests that wait for them.
@@ -83,9 +85,13 @@ SHORTENED = {"properties", "embed"}
 COMMANDS = {"package": "redlatch-glue", "simulator": "redlatch-harness", "edge": "redlatch"}
 # The packages of all these programs.
 PACKAGES = "redlatch redlatch-cli redlatch-core redlatch-glue redlatch-harness redlatch-tests"
+# Those of their packages and dependencies that Cargo.toml optimizes for the other tests.
+OPTIMIZED = "redlatch redlatch-core redlatch-node redlatch-simulator tokio"
 
 # Part of the name of each test in Rust that only the nightly runs.
 NIGHTLY_MODULE = "nightly::"
+# Beside any other work, this test repeats its runs with longer times, and takes thrice as long.
+CANARIES = "each_scenario_convicts"
 
 # These stages filter tests, and test runners succeed if a filter matches nothing. So a stage fails
 # unless each of these is part of the name of a test that has passed.
@@ -106,6 +112,7 @@ REST = {
     "build-tests": making(
         "the other test programs", "" if HAS_COMPILERS else "prepare", is_background=True
     ),
+    "canaries": Stage("a planted bug for each scenario", "prepare build-tests", is_alone=True),
     "live": Stage("the harness with the native driver", "prepare", REAL_TIME),
     "test-faults": Stage("the harness with all other clients", "prepare build-tests", REAL_TIME),
     "other-rust": Stage("all other tests in Rust", "prepare build-tests", REAL_TIME),
@@ -137,7 +144,7 @@ REST = {
     "test-site": Stage("every page in Chromium", "build-site", REAL_TIME),
 }
 
-# These take long, and rarely break. Each has the machine to itself.
+# These take long, and rarely break.
 SLOW_STAGES = {
     "test-edge-browser": "edge Rust in Chromium",
     "test-worker-rs": "edge Rust as a Worker in workerd",
@@ -159,15 +166,17 @@ SLOW_STAGES = {
     "fuzz": "random bytes for each parser",
     "test-release": "the crates, the image and the action as a release has them",
 }
-ALONE = Stage("", "prepare", not_beside=" ".join(SLOW_STAGES), has_tests=False)
-NIGHTLY = {name: replace(ALONE, about=about) for name, about in SLOW_STAGES.items()}
+NIGHTLY = {
+    name: Stage(about, "prepare", is_alone=True, has_tests=False)
+    for name, about in SLOW_STAGES.items()
+}
 
 STAGES = TEST | REST | NIGHTLY
 
 # Each job has a machine, on which it also runs the stages that its own need.
 GATE_JOBS = {
     "test": " ".join(TEST),
-    "rust": "other-rust",
+    "rust": "other-rust canaries",
     "faults": "live test-faults failovers simulate",
     "checks": "check-rust check-edge lint prove test-site",
     "npm": "other-npm other-seeds",
@@ -238,8 +247,11 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
         yield [HARNESS, "live", "--seed", "1", *(["--scenario", test] if test else ["--smoke"])]
     elif stage == "build-tests":
         yield [*CARGO_TEST, "--quiet", "--no-run", *other_tests()]
+    elif stage == "canaries":
+        yield [*CARGO_TEST, "--test=live_runs", "--", "--include-ignored", CANARIES]
     elif stage == "other-rust":
-        yield [*CARGO_TEST, *other_tests(), "--", "--include-ignored", f"--skip={NIGHTLY_MODULE}"]
+        skipped = [f"--skip={it}" for it in (NIGHTLY_MODULE, CANARIES)]
+        yield [*CARGO_TEST, *other_tests(), "--", "--include-ignored", *skipped]
         yield [*CARGO_TEST, "--doc"]
     elif stage == "test-harness":
         yield [HARNESS, "bugs"]
@@ -273,9 +285,7 @@ def build_command(stages: Iterable[str]) -> Command:
         command.append("--example=quick_start")
 
     # These few seeds and calls save less time than the optimizer takes.
-    for name in "redlatch", "redlatch-core", "redlatch-node", "redlatch-simulator":
-        command.append(f"--config=profile.dev.package.{name}.opt-level=0")
-    return command
+    return command + [f"--config=profile.dev.package.{it}.opt-level=0" for it in OPTIMIZED.split()]
 
 
 def other_tests() -> Iterable[str]:

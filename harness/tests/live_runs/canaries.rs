@@ -20,8 +20,6 @@ use crate::alone;
 /// The maximum number of runs. Faults wait for clients, but scheduling delays can still make a
 /// fault miss every client. Such a run is repeated.
 pub(crate) const MAX_RUNS: u64 = 8;
-/// The number of concurrent scenarios. More would stall two cores, and so cause repeats.
-const JOBS: usize = 2;
 pub(crate) const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
 
 pub(crate) fn adapter(name: &str) -> AdapterCommand {
@@ -113,7 +111,8 @@ fn each_scenario_convicts_a_client_with_a_planted_bug() {
         };
         let jobs = left.iter().map(job).collect();
         seen.clear();
-        campaign(jobs, JOBS, None, Scale::ONE, None, |job, _, run| {
+        // One at a time: two runs of the toy can stall two cores, and so cause long repeats.
+        campaign(jobs, 1, None, Scale::ONE, None, |job, _, run| {
             let run = run.expect("a run");
             let found =
                 |problems: &[Problem]| run.violations().any(|it| problems.contains(&it.problem));

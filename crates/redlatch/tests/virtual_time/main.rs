@@ -1,11 +1,11 @@
 //! The client in simulated time: a paused runtime, in-memory nodes, and a network with latency.
 
 mod load;
-#[path = "../../simulation/load_map/mod.rs"]
+#[path = "../../../../tests/simulation/load_map/mod.rs"]
 mod load_map;
 mod network;
 mod recovery;
-#[path = "../../simulation/seed.rs"]
+#[path = "../../../../tests/simulation/seed.rs"]
 #[expect(dead_code, reason = "the load map takes only one seed")]
 mod seed;
 
