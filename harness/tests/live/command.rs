@@ -46,6 +46,8 @@ fn a_client_that_cannot_have_a_false_clock_is_untested_and_keeps_its_baseline() 
         fs::write(folder.path().join("known"), "clock-skew: two holders").expect("a baseline");
         let release = "def release(request):";
         let source = example().replace(release, &format!("{release}\n    {on_release}"));
+        // libfaketime breaks `time.sleep`, which would end a waiting client for another reason.
+        let source = source.replace("time.sleep(", "__import__('select').select([], [], [], ");
         let (start, python) = (format!("{before_start}\nexec \"$@\""), python());
 
         let mut args = vec!["live", "--scenario=clock-skew", "--strict", "--baseline=known", "--"];
