@@ -11,7 +11,7 @@ from typing import Any
 from servers import Server
 
 # The commit whose docs are promised. Each release changes this line.
-COMMIT = "738f3016"
+COMMIT = "804073c4"
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
