@@ -57,4 +57,4 @@ function start(nodes) {
     };
 }
 
-serve({ name: "node-redlock 5.0.0-beta.2, ioredis 5.11.1", caps: ["extend"], start });
+serve({ name: "node-redlock 5.0.0-beta.2, ioredis 6.2.0", caps: ["extend"], start });

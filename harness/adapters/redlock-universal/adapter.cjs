@@ -29,4 +29,4 @@ function start(nodes) {
     };
 }
 
-serve({ name: "redlock-universal 0.8.5, ioredis 5.11.1", caps: ["extend"], start });
+serve({ name: "redlock-universal 0.8.5, ioredis 6.2.0", caps: ["extend"], start });
