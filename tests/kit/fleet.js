@@ -2,11 +2,11 @@
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after } from "node:test";
-import { NPM_TESTS, require } from "./paths.js";
+import { CLI, NPM_TESTS, require } from "./paths.js";
 import { port } from "./ports.js";
-import { folder, start, stop, until } from "./processes.js";
+import { folder, run, start, stop, until } from "./processes.js";
 import { close, listen, send, startFaults, startUpstash, text } from "./stub.js";
-import { serverEnvironment, waitForServer } from "./time.js";
+import { isTimeVirtual, serverEnvironment, untilIdle, waitForServer } from "./time.js";
 import { webdis } from "./tools.js";
 
 const { Redis } = require("ioredis");
@@ -23,12 +23,14 @@ export async function startRedis(redisPort, args = [], program = "redis-server")
     client.on("error", () => {});
     await alive(process, client.ping());
     waitForServer(process, redisPort);
+    if (isTimeVirtual()) sendWhenIdle(client);
     const clients = [client];
     return {
         process,
+        /** The test's own view of the server. Give Redlatch a client from `connect` instead. */
         client,
         port: redisPort,
-        /** Opens another client of ioredis, which is closed with the server. */
+        /** Opens a client of ioredis with its default options, which is closed with the server. */
         connect({ Redis: Kind = Redis, ...options } = {}) {
             clients.push(new Kind({ host: "127.0.0.1", port: redisPort, ...options }).on("error", () => {}));
             return clients.at(-1);
@@ -37,10 +39,41 @@ export async function startRedis(redisPort, args = [], program = "redis-server")
     };
 }
 
+/**
+ * Lets each command of a test wait for the commands in flight. A call returns when a majority has
+ * replied, so the test could otherwise read or change a node that has not handled the call yet.
+ */
+function sendWhenIdle(client) {
+    const sendCommand = client.sendCommand.bind(client);
+    client.sendCommand = (command, stream) => {
+        // ioredis sends its handshake through this method too.
+        if (client.status !== "ready") return sendCommand(command, stream);
+
+        untilIdle().then(() => void sendCommand(command, stream));
+        return command.promise;
+    };
+}
+
+/**
+ * Gives these servers the scripts. Otherwise a node outside the majority could reply `NOSCRIPT`
+ * after a call has returned, and get the script later, or never if the program has ended.
+ */
+export async function loadScripts(servers) {
+    const nodes = servers.map((server) => `--node=redis://127.0.0.1:${server.port}`);
+    const { code, log } = await run(CLI, ["load-scripts", "--config=/dev/null", "--node-timeout=20s", ...nodes]);
+    if (code !== 0) throw new Error(`cannot load the scripts: ${log}`);
+}
+
+/** One server is always in the majority. In virtual time, `sendWhenIdle` waits for the scripts. */
+async function prepare(servers) {
+    if (servers.length > 1 && !isTimeVirtual()) await loadScripts(servers);
+}
+
 /** Starts servers for all tests of a file. */
 export async function useServers(count, args) {
     const servers = await Promise.all(Array.from({ length: count }, async () => startRedis(await port(), args)));
     after(() => Promise.all(servers.map((server) => server.close())));
+    await prepare(servers);
     return servers;
 }
 
@@ -168,12 +201,14 @@ function answers(node) {
 /** Some nodes, and a server by which programs control them. */
 export async function startFleet(kinds) {
     const nodes = await Promise.all(kinds.map(startNode));
+    await prepare(nodes.map(({ redis }) => redis));
     const faults = await startFaults(`${nodes[0].access.url}/`);
     const actions = {
         async redis({ node, args }) {
             return nodes[node].redis.client.call(...args);
         },
         async down({ node }) {
+            await untilIdle();
             await stop(nodes[node].redis.process);
         },
         async up({ node }) {
@@ -183,6 +218,7 @@ export async function startFleet(kinds) {
             await answers(nodes[node]);
         },
         async hang({ node }) {
+            await untilIdle();
             nodes[node].redis.process.kill("SIGSTOP");
         },
         async resume({ node }) {

@@ -16,7 +16,7 @@ const { Redis } = require("ioredis");
  * `host` is the address of both.
  */
 export async function startUpstash(redisPort, token, login, host = SHARED_HOST) {
-    const redis = new Redis({ port: redisPort, host, enableOfflineQueue: true, retryStrategy: () => 20, enableReadyCheck: false, ...login });
+    const redis = new Redis({ port: redisPort, host, protocol: 2, retryStrategy: () => 20, enableReadyCheck: false, ...login });
     redis.on("error", () => {});
     const seen = { requests: [], sync: [] };
     const link = { delay: 0, before: undefined };

@@ -2,11 +2,18 @@
 //
 // The clock advances by at most one tick whenever the process and each server have had a turn. So
 // an answer takes a few ticks, however slow the machine is and however long it stands still.
+// While no I/O happens, the ticks are longer, because each one costs a write and many wake-ups.
 import { existsSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import net from "node:net";
 import { join } from "node:path";
 
 const TICK_MS = 5;
+/** The longest tick. Another program that writes to this process may wait that long for a timer. */
+const IDLE_TICK_MS = 50;
+/** Redis may reply to a `PING` before a command that it has read with it, so one is not enough. */
+const QUIET_ROUNDS = 2;
+/** Ends the wait for silence if clients never pause. A new HTTP request takes about five rounds. */
+const MAX_ROUNDS = 20;
 const FOREVER_MS = 2 ** 31 - 1;
 const real = { setTimeout, clearTimeout, setInterval, setImmediate, now: performance.now.bind(performance) };
 
@@ -19,6 +26,10 @@ let clockFile;
 const timers = new Map();
 /** Each resolves when a server has had a turn. */
 const turns = new Set();
+/** How many I/O events those turns have caused. */
+let ownEvents = 0;
+/** The pending result of `untilIdle`. Callers share it, so that they continue in their order. */
+let idle;
 
 /**
  * Replaces timeouts, `Date.now` and `performance.now`. Servers that start later get the same
@@ -49,6 +60,8 @@ export function shareTimeWithNewServers() {
     setServers(Date.now());
 }
 
+export const isTimeVirtual = () => isVirtual;
+
 /** Lets time pass while no timer fires, as work that blocks the thread does. */
 export function block(ms) {
     elapsed += ms;
@@ -69,6 +82,16 @@ export function freezeTime(test) {
     isFrozen = true;
     test.after(resume);
     return resume;
+}
+
+/**
+ * Waits until the servers have handled the commands in flight, and this process their replies. That
+ * includes commands that pass a relay or a stub, or follow `NOSCRIPT`, but none that wait for a
+ * timer, or that a test holds back. In real time it does not wait.
+ */
+export function untilIdle() {
+    idle ??= visitUntilQuiet().finally(() => (idle = undefined));
+    return idle;
 }
 
 /** Lets the process end although a test has abandoned a lock, whose timers would keep it alive. */
@@ -92,13 +115,35 @@ export function serverEnvironment() {
 export function waitForServer(server, port) {
     if (!isVirtual) return;
     for (const name of ["faketime_shm", "sem.faketime_sem"]) rmSync(`/dev/shm/${name}_${server.pid}`, { force: true });
-    let [isStopped, endTurn] = [false, () => {}];
+
+    let isStopped = false;
+    /** Ends the turn of each `PING` in flight, the oldest first. */
+    const pending = [];
     const socket = net.connect({ port, host: "127.0.0.1", noDelay: true }).unref();
-    const turn = () => isStopped || new Promise((resolve) => ((endTurn = resolve), socket.write("PING\r\n")));
-    socket.on("data", () => endTurn()).on("error", () => {}).on("close", () => (turns.delete(turn), endTurn()));
-    const kill = server.kill.bind(server);
-    server.kill = (signal) => ((isStopped = signal === "SIGSTOP"), endTurn(), kill(signal));
+    const turn = () => isStopped || new Promise((resolve) => {
+        pending.push(resolve);
+        socket.write("PING\r\n");
+    });
+    const endTurns = () => pending.forEach((end) => void end());
     turns.add(turn);
+
+    socket.on("error", () => {});
+    socket.on("data", (bytes) => {
+        ownEvents += 1;
+        const replies = bytes.toString().split("\n").length - 1;
+        for (const end of pending.splice(0, replies)) end();
+    });
+    socket.on("close", () => {
+        turns.delete(turn);
+        endTurns();
+    });
+
+    const kill = server.kill.bind(server);
+    server.kill = (signal) => {
+        isStopped = signal === "SIGSTOP";
+        endTurns();
+        return kill(signal);
+    };
 }
 
 function startTimer(wake, ms, ...args) {
@@ -114,19 +159,52 @@ function stopTimer(handle) {
 }
 
 async function run(wallClock) {
-    for (let last = real.now(); ; ) {
-        await new Promise((resolve) => real.setTimeout(resolve, TICK_MS - 1).unref());
-        await Promise.all([...turns].map((turn) => turn()));
+    let last = real.now();
+    let events = 0;
+    let quietTicks = 0;
+    const tickMs = () => (quietTicks < QUIET_ROUNDS ? TICK_MS : idleTickMs());
+
+    for (;;) {
+        await new Promise((resolve) => real.setTimeout(resolve, Math.ceil(tickMs()) - 1).unref());
+        const before = events;
+        events = await visitServers();
+        quietTicks = events === before ? quietTicks + 1 : 0;
         if (isFrozen) continue;
 
         const now = real.now();
-        elapsed += Math.min(now - last, TICK_MS);
+        elapsed += Math.min(now - last, tickMs());
         last = now;
         if (clockFile !== undefined) setServers(wallClock());
         const due = [...timers].filter(([, { due }]) => due <= elapsed).sort(([, one], [, other]) => one.due - other.due);
         // As between real timers, promises are resolved between these.
         for (const [handle, timer] of due) real.setImmediate(() => timers.get(handle) === timer && (stopTimer(handle), timer.wake()));
+        if (due.length > 0) quietTicks = 0;
     }
+}
+
+/** Returns the length of an idle tick, which delays no timer by more than a normal tick does. */
+function idleTickMs() {
+    let ms = IDLE_TICK_MS;
+    for (const { due } of timers.values()) ms = Math.min(ms, due - elapsed);
+    return Math.max(ms, TICK_MS);
+}
+
+async function visitUntilQuiet() {
+    let events;
+    let quietRounds = 0;
+    for (let round = 0; isVirtual && quietRounds < QUIET_ROUNDS && round < MAX_ROUNDS; round += 1) {
+        const before = events;
+        events = await visitServers();
+        quietRounds = events === before ? quietRounds + 1 : 0;
+    }
+}
+
+/** Gives each server a turn. Returns how many other I/O events this process has had so far. */
+async function visitServers() {
+    await Promise.all([...turns].map((turn) => turn()));
+    // libuv counts the events of a poll only after their callbacks.
+    await new Promise((resolve) => real.setImmediate(resolve));
+    return performance.nodeTiming.uvMetricsInfo.events - ownEvents;
 }
 
 function setServers(ms) {
