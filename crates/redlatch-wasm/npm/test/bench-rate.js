@@ -26,7 +26,7 @@ async function syncguard(redis) {
 }
 
 for (const nodes of [1, 3]) {
-    const redis = servers.slice(0, nodes).map(({ client }) => client);
+    const redis = servers.slice(0, nodes).map((server) => server.connect());
     const urls = servers.slice(0, nodes).map(({ port }) => `redis://127.0.0.1:${port}`);
     const subjects = {
         "node-redlock": new Redlock(redis),

@@ -270,7 +270,10 @@ async function play(server, client, begin, moment) {
     gateway.close();
 
     assert.equal(await server.client.exists(name), 0, moment);
-    assert.equal(await isDone(new Redlatch([ioredis(server.client)]), name, 1), moment === "mark");
+    assert.equal(
+        await isDone(new Redlatch([ioredis(server.connect())]), name, 1),
+        moment === "mark",
+    );
 }
 
 /**

@@ -50,7 +50,7 @@ for (const [ending, code] of Object.entries(endings)) {
 test("tokens differ, and use no random bytes from before a pause", async (t) => {
     t.mock.timers.enable({ apis: ["Date"], now: DAY });
     const { mock } = t.mock.method(crypto, "randomFillSync");
-    const redlatch = new Redlatch([ioredis(server.client)], { nodeTimeout: 30_000 });
+    const redlatch = new Redlatch([ioredis(server.connect())], { nodeTimeout: 30_000 });
     const token = (_, name) => redlatch.using(`${name}`, DAY, () => server.client.get(name));
     const tokens = new Set(await Promise.all(Array.from({ length: 100 }, token)));
     assert.deepEqual([tokens.size, mock.callCount()], [100, 2]);
@@ -59,7 +59,7 @@ test("tokens differ, and use no random bytes from before a pause", async (t) => 
 });
 
 test("a node may spread its options, throw, or answer without a promise", async () => {
-    const node = ioredis(server.client);
+    const node = ioredis(server.connect());
     const spread = (args, options) => ({ ...options }).signal.aborted || node.send(args, options);
     const nodes = [{ send: () => assert.fail() }, { send: ([name]) => (name === "SET" ? "OK" : [1]) }, { ...node, send: Object.assign(spread, node.send) }];
     const lock = await new Redlatch(nodes, { plain: true }).tryAcquire("own", DAY, { nodeTimeout: 30_000 });

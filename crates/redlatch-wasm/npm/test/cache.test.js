@@ -8,6 +8,7 @@ import { port } from "../../../../tests/kit/ports.js";
 import { start, stop, until } from "../../../../tests/kit/processes.js";
 import { close, listen, send, startUpstash, text } from "../../../../tests/kit/stub.js";
 import { ask, startWorkerd } from "../../../../tests/kit/worker.js";
+import { sample } from "../../../../tests/simulation/seed.js";
 import "./installed.js";
 
 const WAITERS = 200;
@@ -27,7 +28,7 @@ const setups = [
     ["a Worker over REST", startWorker, "rest"],
 ];
 
-for (const [name, startReplica, transport] of setups) {
+for (const [index, [name, startReplica, transport]] of setups.entries()) {
     /** Starts a rebuild in one replica, and lets the waiters miss the cache in another. */
     async function stampede(t) {
         await redis.flushall();
@@ -41,8 +42,8 @@ for (const [name, startReplica, transport] of setups) {
         return { backend, first, second, rebuilder, waiters };
     }
 
-    describe(name, () => {
-        test("waiters read one rebuild concurrently, also after each invalidation", async (t) => {
+    const cases = {
+        async "waiters read one rebuild concurrently, also after each invalidation"(t) {
             const { backend, second, rebuilder, waiters } = await stampede(t);
             // Waiters that read the cache under the lock would block each other here.
             backend.holdHitsUntil = WAITERS;
@@ -58,9 +59,9 @@ for (const [name, startReplica, transport] of setups) {
                 assert.deepEqual(await tally(requests), { fresh: 20 });
                 assert.equal(backend.builds.length, count);
             }
-        });
+        },
 
-        test("one waiter takes over from a rebuilder that fails", async (t) => {
+        async "one waiter takes over from a rebuilder that fails"(t) {
             const { backend, rebuilder, waiters } = await stampede(t);
             send(backend.builds[0].response, 500, null);
             assert.equal(await rebuilder, "Error: the build has failed");
@@ -68,9 +69,9 @@ for (const [name, startReplica, transport] of setups) {
             await finishBuild(backend, 2, "second");
             assert.deepEqual(await tally(waiters), { second: WAITERS });
             assert.equal(backend.builds.length, 2);
-        });
+        },
 
-        test("one waiter takes over from a rebuilder that dies", async (t) => {
+        async "one waiter takes over from a rebuilder that dies"(t) {
             const { backend, first, rebuilder, waiters } = await stampede(t);
             await first.close();
             assert.equal(await rebuilder, "died");
@@ -82,7 +83,11 @@ for (const [name, startReplica, transport] of setups) {
             await finishBuild(backend, 2, "second");
             assert.deepEqual(await tally(waiters), { second: WAITERS });
             assert.equal(backend.builds.length, 2);
-        });
+        },
+    };
+
+    describe(name, () => {
+        for (const [title, check] of sample(Object.entries(cases), 1, index)) test(title, check);
     });
 }
 

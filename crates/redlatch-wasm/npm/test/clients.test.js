@@ -8,12 +8,12 @@ import * as glide1 from "glide-1";
 import * as glide2 from "@valkey/valkey-glide";
 import { Cluster, Redis } from "ioredis";
 import Redis4 from "ioredis-4";
-import { Cluster as Cluster6, Redis as Redis6 } from "ioredis-6";
+import { Cluster as Cluster5, Redis as Redis5 } from "ioredis-5";
 import Mock from "ioredis-mock";
-import * as redis5 from "redis";
+import * as redis6 from "redis";
 import redis3 from "redis-3";
 import * as redis4 from "redis-4";
-import * as redis6 from "redis-6";
+import * as redis5 from "redis-5";
 import { ContendedError, Redlatch, Semaphore, bunRedis, glide, ioredis, nodeRedis, once, revoke } from "redlatch";
 import { connect } from "redlatch/connect";
 import Redlock, { ExecutionError } from "redlatch/redlock";
@@ -40,14 +40,16 @@ const single = (Kind, options) => () => new Kind({ host, port: server.port, ...o
 const cluster = (Kind, options) => () => new Kind([{ host, port: shards[0].port }], options);
 const pipelined = { enableAutoPipelining: true };
 const ofIoredis = {
+    "ioredis 4": single(Redis4),
+    "ioredis 5": single(Redis5),
     "ioredis 4 with automatic pipelines": single(Redis4, pipelined),
-    "ioredis 5 with automatic pipelines": single(Redis, pipelined),
-    "ioredis 6 with automatic pipelines": single(Redis6, pipelined),
+    "ioredis 5 with automatic pipelines": single(Redis5, pipelined),
+    "ioredis 6 with automatic pipelines": single(Redis, pipelined),
     "a cluster of ioredis 4 with automatic pipelines": cluster(Redis4.Cluster, pipelined),
-    "a cluster of ioredis 5 with automatic pipelines": cluster(Cluster, pipelined),
-    "a cluster of ioredis 6 with automatic pipelines": cluster(Cluster6, pipelined),
+    "a cluster of ioredis 5 with automatic pipelines": cluster(Cluster5, pipelined),
+    "a cluster of ioredis 6 with automatic pipelines": cluster(Cluster, pipelined),
     "ioredis with numbers as strings": single(Redis, { stringNumbers: true }),
-    "ioredis 6 with the replies of RESP 3": single(Redis6, { replyMapping: "resp3" }),
+    "ioredis 6 with the replies of RESP 3": single(Redis, { replyMapping: "resp3" }),
     "a cluster of ioredis with numbers as strings": cluster(Cluster, { redisOptions: { stringNumbers: true } }),
 };
 
@@ -166,7 +168,7 @@ const databaseIn = (info) => / db=(\d+) /.exec(info)[1];
 const databaseOf = async (t, node) => databaseIn(await node.send(["CLIENT", "INFO"], { signal: t.signal }));
 
 function databasesInIoredis(t, address, db) {
-    return Promise.all([Redis4, Redis, Redis6].map((Kind) => {
+    return Promise.all([Redis4, Redis5, Redis].map((Kind) => {
         const redis = new Kind(address, { db });
         t.after(() => redis.disconnect());
         return databaseOf(t, ioredis(redis));
@@ -252,7 +254,7 @@ test("a client in the wrong place gets the advice for its library", async (t) =>
     const old = ofNodeRedis.client(redis3);
     t.after(() => (valkey.close(), old.end(true)));
     const libraries = {
-        ioredis: [Redis4, Redis6].map((Kind) => single(Kind, { lazyConnect: true })()),
+        ioredis: [Redis4, Redis].map((Kind) => single(Kind, { lazyConnect: true })()),
         nodeRedis: [old, ofNodeRedis.client(redis4, { legacyMode: true }), ...Object.values(ofNodeRedis).map((create) => create(redis6))],
         glide: [valkey],
         upstash: [new Upstash({ url: "https://a.example.com", token: "t" })],

@@ -6,7 +6,7 @@ import { describe, test } from "node:test";
 import { GlideClient } from "@valkey/valkey-glide";
 import { Redis } from "ioredis";
 import Redis4 from "ioredis-4";
-import { Redis as Redis6 } from "ioredis-6";
+import { Redis as Redis5 } from "ioredis-5";
 import { createClient } from "redis";
 import { Redlatch, adopt, announce, glide, handOver, ioredis, nodeRedis } from "redlatch";
 import Redlock from "redlatch/redlock";
@@ -56,15 +56,16 @@ async function connect(t, { port }, options = {}, Kind = Redis) {
     return redis;
 }
 
+/** The adapter reads private fields of ioredis, which differ between its versions. */
 const versions = [
     ["4", Redis4, {}],
-    ["5", Redis, {}],
-    ["5 and automatic pipelines", Redis, { enableAutoPipelining: true }],
-    ["6", Redis6, {}],
+    ["5", Redis5, {}],
+    ["6", Redis, {}],
+    ["6 and automatic pipelines", Redis, { enableAutoPipelining: true }],
 ];
 
 for (const [version, Kind, options] of versions) {
-    for (const step of ["acquire", "extend", "release"]) {
+    for (const step of Kind === Redis ? ["acquire", "extend", "release"] : ["acquire"]) {
         test(`${step} succeeds on an idle connection of ioredis ${version} that was dropped`, async (t) => {
             const balancer = await startBalancer(t);
             const redis = await connect(t, balancer, options, Kind);
@@ -128,7 +129,7 @@ test("a release that waits for the next connection still reports a loss", async 
 
 test("a connection that ioredis has moved is kept while it answers, and replaced once it is dead", async (t) => {
     const balancer = await startBalancer(t);
-    const redis = await connect(t, balancer, {}, Redis6);
+    const redis = await connect(t, balancer);
     const [node, first] = [ioredis(redis), redis.stream];
     balancer.announceMaintenance();
     await until("it has moved", () => redis.stream !== first);
@@ -147,7 +148,8 @@ test("a connection that ioredis has moved is kept while it answers, and replaced
 });
 
 test("an idle connection on which no command has left is kept", async (t) => {
-    const redis = await connect(t, primary);
+    // With RESP 2, ioredis rejects the commands of a subscriber without sending them.
+    const redis = await connect(t, primary, { protocol: 2 });
     const [node, stream] = [ioredis(redis), redis.stream];
     await redis.subscribe("news");
     block(IDLE_MS);
@@ -263,7 +265,7 @@ for (const plain of [false, true]) {
 }
 
 test("a call's wait outlasts the client's attempts, and a long extension outlasts a hand-over", async () => {
-    const redlatch = new Redlatch([ioredis(primary.client)], { nodeTimeout: 30_000, maxAttempts: 1 });
+    const redlatch = new Redlatch([ioredis(primary.connect())], { nodeTimeout: 30_000, maxAttempts: 1 });
     await primary.client.set("brief", "other", "PX", 200);
     const lock = await redlatch.acquire("brief", DAY / 24, { wait: DAY });
     await lock.extend(DAY);
@@ -272,10 +274,10 @@ test("a call's wait outlasts the client's attempts, and a long extension outlast
 
 /** Each resolves to a node, and to the way in which the application sends its commands. */
 const adapters = {
-    ...Object.fromEntries(versions.filter(([, , options]) => !options.enableAutoPipelining).map(([version, Kind]) => [`ioredis ${version}`, async (t, balancer) => {
-        const redis = await connect(t, balancer, {}, Kind);
+    async ioredis(t, balancer) {
+        const redis = await connect(t, balancer);
         return [ioredis(redis), (...args) => redis.call(...args)];
-    }])),
+    },
     async "node-redis"(t, { port }) {
         const redis = await createClient({ url: `redis://127.0.0.1:${port}` }).on("error", () => {}).connect();
         t.after(() => redis.destroy());

@@ -16,7 +16,8 @@ setFlagsFromString("--expose-gc");
 const gc = runInNewContext("gc");
 
 const HOUR = 3_600_000;
-const [{ client: redis }] = await useServers(1);
+const [server] = await useServers(1);
+const redis = server.connect();
 const patience = { nodeTimeout: 20_000 };
 const redlatch = new Redlatch([ioredis(redis)], patience);
 const dropIn = new Redlock([redis], patience);

@@ -190,9 +190,9 @@ test("one server under two names is refused, and keeps no lock", async () => {
     await redis(0).acl("SETUSER", "blind", "on", "nopass", "~*", "+@all", "-info");
     await redis(0).acl("SETUSER", "narrow", "on", "nopass", "~job", "~redlatch:*:{job}", "+@all");
     const as = (username) => io(0, { username, password: "none", enableReadyCheck: false });
-    for (const [client, alias] of [[redis(0), {}], ...[redis(0), as("blind"), as("narrow")].map((client) => [client, { address: "alias:1" }])]) {
+    for (const [client, alias] of [[io(0), {}], ...[io(0), as("blind"), as("narrow")].map((client) => [client, { address: "alias:1" }])]) {
         await client.ping();
-        const redlatch = new Redlatch([ioredis(client, "a"), { ...ioredis(client, "b"), ...alias }, ioredis(redis(1))]);
+        const redlatch = new Redlatch([ioredis(client, "a"), { ...ioredis(client, "b"), ...alias }, ioredis(io(1))]);
         for (const _ of [1, 2]) await assert.rejects(redlatch.acquire("job", 60_000, patience), { name: "InvalidRequestError", message: /a is the same server as b/ });
         await freed(fleet.servers, "job");
     }
@@ -226,7 +226,7 @@ for (const isLoaded of [true, false]) {
         }
         if (!isLoaded) return;
         await new Redlock([0, 1, 2].map(redis)).using(["job"], 60_000, () => {});
-        const twice = [ioredis(redis(0), "a"), { ...ioredis(redis(0), "b"), address: "alias:1" }, ioredis(redis(1))];
+        const twice = [ioredis(io(0), "a"), { ...ioredis(io(0), "b"), address: "alias:1" }, ioredis(io(1))];
         await assert.rejects(new Redlatch(twice).acquire("twice", 60_000, patience), /a is the same server as b/);
     });
 }

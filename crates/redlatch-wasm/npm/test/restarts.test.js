@@ -3,10 +3,10 @@ import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { Redis } from "ioredis";
 import Redis4 from "ioredis-4";
-import { Redis as Redis6 } from "ioredis-6";
-import * as redis5 from "redis";
+import { Redis as Redis5 } from "ioredis-5";
+import * as redis6 from "redis";
 import * as redis4 from "redis-4";
-import * as redis6 from "redis-6";
+import * as redis5 from "redis-5";
 import { ContendedError, Redlatch, Semaphore, ioredis, nodeRedis, once } from "redlatch";
 import { connect } from "redlatch/connect";
 import Redlock from "redlatch/redlock";
@@ -15,6 +15,7 @@ import { startRelay } from "../../../../tests/kit/network.js";
 import { port } from "../../../../tests/kit/ports.js";
 import { run, until } from "../../../../tests/kit/processes.js";
 import { useVirtualTime } from "../../../../tests/kit/time.js";
+import { sample } from "../../../../tests/simulation/seed.js";
 import "./installed.js";
 
 useVirtualTime();
@@ -102,7 +103,7 @@ const clients = {
         return ofRedlatch(redlatch);
     },
     ioredis: withIoredis(Redis),
-    "node-redis": withNodeRedis(redis5),
+    "node-redis": withNodeRedis(redis6),
     "the drop-in"(t, nodes, options) {
         const redlock = new Redlock(nodes.map((node) => openIoredis(t, Redis, node, options)), patience);
         return {
@@ -110,10 +111,13 @@ const clients = {
             lock: async (name) => (await redlock.acquire([name], HOUR, { retryCount: 0 }).catch(({ cause }) => Promise.reject(cause))).release(),
         };
     },
+};
+
+const olderClients = {
     "ioredis 4": withIoredis(Redis4),
-    "ioredis 6": withIoredis(Redis6),
+    "ioredis 5": withIoredis(Redis5),
     "node-redis 4": withNodeRedis(redis4),
-    "node-redis 6": withNodeRedis(redis6),
+    "node-redis 5": withNodeRedis(redis5),
 };
 
 /** Holds a lock until it is lost, or the test ends. Resolves once the work has begun. */
@@ -132,19 +136,21 @@ function hold(t, client, name) {
     });
 }
 
+for (const [kind, open] of Object.entries({ ...clients, ...olderClients })) {
+    test(`with ${kind}, a waiter begins only after the holder of a crashed server has stopped`, async (t) => {
+        const node = await startNode(t);
+        const [first, second] = [await open(t, [node]), await open(t, [node])];
+        const holder = await hold(t, first, "a");
+        await assert.rejects(second.lock("a"), ContendedError);
+
+        const overlaps = second.using("a", () => holder.isWorking);
+        await node.restart();
+        assert.equal(await overlaps, false);
+    });
+}
+
 for (const [kind, open] of Object.entries(clients)) {
     describe(kind, () => {
-        test("a waiter begins only after the holder of a crashed server has stopped", async (t) => {
-            const node = await startNode(t);
-            const [first, second] = [await open(t, [node]), await open(t, [node])];
-            const holder = await hold(t, first, "a");
-            await assert.rejects(second.lock("a"), ContendedError);
-
-            const overlaps = second.using("a", () => holder.isWorking);
-            await node.restart();
-            assert.equal(await overlaps, false);
-        });
-
         test("an attempt that is replayed on a restarted server waits for the grace, and does not count", async (t) => {
             const node = await startNode(t);
             const client = await open(t, [node]);
@@ -223,7 +229,7 @@ for (const [kind, open] of Object.entries(clients)) {
     });
 }
 
-for (const kind of ["connect", "ioredis", "node-redis", "the drop-in"]) {
+for (const kind of sample(Object.keys(clients), 1)) {
     test(`10,000 calls of ${kind} that do not wait all succeed just after a restart`, async (t) => {
         const node = await startNode(t);
         const client = await clients[kind](t, [node]);

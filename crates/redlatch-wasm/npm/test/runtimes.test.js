@@ -1,6 +1,6 @@
 // The same scenario in every runtime, from the packed tarball.
 import assert from "node:assert/strict";
-import { after, before, suite, test } from "node:test";
+import { suite, test } from "node:test";
 import { openPage } from "../../../../tests/kit/browser.js";
 import { startFleet } from "../../../../tests/kit/fleet.js";
 import { CUTS, startCutter } from "../../../../tests/kit/network.js";
@@ -67,14 +67,13 @@ async function worker({ url, log, close }, config, t) {
     }
 }
 
-for (const [runtime, play] of Object.entries(runtimes)) {
-    suite(runtime, () => {
-        let fleet;
-        before(async () => {
-            fleet = await startFleet(kinds[runtime] ?? ["webdis", "stub", "peer"]);
-        });
-        after(() => fleet?.close());
-        test("the scenario", async (t) => {
+// The scenario mostly waits for renewals and timeouts, and each runtime has its own servers.
+suite("the scenario", { concurrency: 2 }, () => {
+    for (const [runtime, play] of Object.entries(runtimes)) {
+        test(`in ${runtime}`, { concurrency: 1 }, async (t) => {
+            const fleet = await startFleet(kinds[runtime] ?? ["webdis", "stub", "peer"]);
+            t.after(fleet.close);
+
             const results = await play({ ...fleet.config, faultNames, name: runtime }, t);
             assert.ok(results.length > 0, "no step was run");
             for (const { name, error } of results) {
@@ -83,8 +82,8 @@ for (const [runtime, play] of Object.entries(runtimes)) {
                 });
             }
         });
-    });
-}
+    }
+});
 
 test("each `fetch` reports a broken connection in words that the package knows", async (t) => {
     const fleet = await startFleet(["stub", "webdis"]);

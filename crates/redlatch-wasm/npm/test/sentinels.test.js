@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { build } from "esbuild";
 import { Redis } from "ioredis";
 import Redis4 from "ioredis-4";
-import { Redis as Redis6 } from "ioredis-6";
+import { Redis as Redis5 } from "ioredis-5";
 import { Redlatch, ioredis } from "redlatch";
 import { connect } from "redlatch/connect";
 import Redlock from "redlatch/redlock";
@@ -161,8 +161,8 @@ test("a user who may only ask for the address follows a failover, and is refused
 
 const faces = {
     "ioredis 4": [Redis4],
-    "ioredis 5": [Redis],
-    "ioredis 6": [Redis6],
+    "ioredis 5": [Redis5],
+    "ioredis 6": [Redis],
     "the drop-in": [Redis, (redis) => new Redlock([redis])],
 };
 const redlatchOf = (redis) => new Redlatch([ioredis(redis)]);

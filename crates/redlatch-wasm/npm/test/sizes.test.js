@@ -27,7 +27,7 @@ const huge = "x".repeat(50e6);
 const many = Array.from({ length: 50_000 }, (_, index) => `${index}`.padEnd(1000));
 const nodes = [{ send: (args) => server.client.call(...args) }];
 const client = new Redlatch(nodes, patience);
-const dropIn = new Redlock([server.client]);
+const dropIn = new Redlock([server.connect()]);
 const lease = { version: 1, resources: ["a"], token: "a".repeat(40), fence: 1, ttl_ms: 60_000, valid_until_ms: 2 ** 50 };
 
 const LENGTH = /the name of resource 1 must have 1 to 1024 bytes/;

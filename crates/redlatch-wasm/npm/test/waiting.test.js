@@ -27,7 +27,7 @@ const connect = (options) => servers.map((server) => server.connect(options));
 /** Runs a program that waits for a lock with this kind of client. Returns its output. */
 async function runWaiter(kind, { breaksConnection }) {
     const [{ client: redis, port }] = servers;
-    const lock = await client([redis]).acquire(kind, DAY, patience);
+    const lock = await client([servers[0].connect()]).acquire(kind, DAY, patience);
     await redis.script("FLUSH");
     const runtime = kind === "bun" ? bun() : process.execPath;
     const waiter = run(runtime, [stored("waiter.js"), kind, `${port}`]);
@@ -46,7 +46,7 @@ async function runWaiter(kind, { breaksConnection }) {
     return log;
 }
 
-for (const kind of ["ioredis-4", "ioredis", "ioredis-6", "redis-4", "redis", "redis-6", "glide-1", "@valkey/valkey-glide", "bun", "resp"]) {
+for (const kind of ["ioredis-4", "ioredis-5", "ioredis", "redis-4", "redis-5", "redis", "glide-1", "@valkey/valkey-glide", "bun", "resp"]) {
     test(`a waiter with ${kind} is notified, also after its connection broke, and its process ends quietly`, async () => {
         let log = await runWaiter(kind, { breaksConnection: true });
         // GLIDE logs the broken connection if it tries to resubscribe before it has reconnected.
@@ -75,7 +75,7 @@ test("a user of GLIDE who may not subscribe polls, and does not flood the server
     const count = async (pattern) => Number(pattern.exec(await redis.info("commandstats"))?.[1] ?? 0);
     const rejected = () => count(/cmdstat_subscribe:.*rejected_calls=(\d+)/);
     const scripts = () => count(/cmdstat_evalsha:calls=(\d+)/);
-    const lock = await client([redis]).acquire("flood", DAY, patience);
+    const lock = await client([servers[0].connect()]).acquire("flood", DAY, patience);
     const earlier = await rejected();
     const waiting = new Redlatch([glide(valkey, configuration)]).acquire("flood", DAY, patience);
     await until("it has tried", async () => (await rejected()) > earlier);
@@ -170,7 +170,7 @@ for (const Library of [NodeRedlock, Redlock]) {
 
     test(`${name} locks for a week, a year and for ever`, async () => {
         for (const duration of [7 * DAY, 365 * DAY, Number.MAX_SAFE_INTEGER]) {
-            const lock = await new Library([servers[0].client]).acquire(["long"], duration);
+            const lock = await new Library([servers[0].connect()]).acquire(["long"], duration);
             assert.ok((await servers[0].client.pttl("long")) > Math.min(duration, 36_500 * DAY) - DAY);
             await (await lock.extend(duration)).release();
         }

@@ -6,11 +6,11 @@ import { Redis as Upstash } from "@upstash/redis";
 import type * as glide2 from "@valkey/valkey-glide";
 import { RedisClient } from "bun";
 import type * as glide1 from "glide-1";
-import type * as ioredis5 from "ioredis";
+import type * as ioredis5 from "ioredis-5";
 import type * as ioredis4 from "ioredis-4";
-import * as ioredis6 from "ioredis-6";
+import * as ioredis6 from "ioredis";
 import * as redis4 from "redis-4";
-import * as redis6 from "redis-6";
+import * as redis6 from "redis";
 import { Redlatch, bunRedis, glide, ioredis, nodeRedis, resp, upstash } from "redlatch";
 import Redlock, { ExecutionError, ResourceLockedError, type Settings } from "redlatch/redlock";
 

@@ -23,11 +23,11 @@ const glide = async (name) => {
 };
 const kinds = {
     "ioredis-4": ioredis,
+    "ioredis-5": ioredis,
     ioredis,
-    "ioredis-6": ioredis,
     "redis-4": redis,
+    "redis-5": redis,
     redis,
-    "redis-6": redis,
     "glide-1": glide,
     "@valkey/valkey-glide": glide,
     bun() {
