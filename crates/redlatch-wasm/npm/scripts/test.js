@@ -3,6 +3,7 @@
 // `nightly`. `--prepare` runs none, and `--prepared` uses the project as it is.
 import { spawn, spawnSync } from "node:child_process";
 import { cpSync, existsSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { availableParallelism } from "node:os";
 import { join } from "node:path";
 import { FRESH, NPM_TESTS, fromRoot } from "../../../../tests/kit/paths.js";
 import { EXAMPLES, HASH_FILE, hashSources } from "./sources.js";
@@ -11,6 +12,8 @@ const here = join(import.meta.dirname, "..");
 
 /** A file that takes as long hangs, on however busy a machine. */
 const MAX_TEST_MS = 900_000;
+/** Most files wait for timers. Each has its own servers, and its own names for files. */
+const CONCURRENT_FILES = 2 * availableParallelism();
 
 function run(command, args, options = {}) {
     const { status, error, stdout } = spawnSync(command, args, { stdio: ["ignore", "pipe", "inherit"], encoding: "utf8", ...options });
@@ -62,7 +65,7 @@ const flags = args.filter((arg) => !isTest(arg));
 const files = (args.some(isTest) ? args : readdirSync(NPM_TESTS)).filter(isTest).map((file) => file.replace(/^.*\btest\//, ""));
 const tests = spawn(
     process.execPath,
-    ["--test", "--test-concurrency=1", "--test-force-exit", `--test-timeout=${MAX_TEST_MS}`, ...flags, ...files],
+    ["--test", `--test-concurrency=${CONCURRENT_FILES}`, "--test-force-exit", `--test-timeout=${MAX_TEST_MS}`, ...flags, ...files],
     // In a group of its own, so that whoever ends this ends every test with the servers that it
     // started.
     { cwd: NPM_TESTS, stdio: "inherit", detached: true },
