@@ -8,7 +8,7 @@ use redlatch_harness::internal::SCENARIOS;
 use redlatch_harness::live::node::{Backend, Processes};
 use tempfile::TempDir;
 
-use crate::adapters::{example, python};
+use crate::adapters::{STAND_IN, example, python};
 
 /// A lock client that contacts no node and grants every lock.
 const LIAR: &str = r#"
@@ -186,7 +186,7 @@ fn read_all(path: &Path) -> String {
 #[ignore = "needs the adapters of `just setup`"]
 fn a_scenario_that_needs_a_fence_is_only_named_in_the_closing_lines() {
     let folder = TempDir::new().expect("a folder");
-    fs::write(folder.path().join("my_lock.py"), example()).expect("a file");
+    fs::write(folder.path().join("my_lock.py"), example().replace(STAND_IN, "")).expect("a file");
 
     // The README's command, for two of its scenarios.
     let mut readme = include_str!("../../../README.md").lines();
@@ -302,7 +302,8 @@ fn a_baseline_accepts_the_failures_that_it_lists_and_no_others() {
     let folder = TempDir::new().expect("a folder");
     fs::write(folder.path().join("liar"), LIAR).expect("a file");
     let live = |flags: &[&str], status| {
-        let args = [&["live", "--scenario", "calm"], flags, &["--", "sh", "liar"]].concat();
+        let args =
+            [&["live", "--nodes=1", "--scenario=calm"], flags, &["--", "sh", "liar"]].concat();
         let output = harness(folder.path(), &args);
         assert_status(&output, status);
         text(&output)

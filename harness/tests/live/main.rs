@@ -5,6 +5,7 @@ mod adapters;
 mod client_clock;
 mod command;
 mod commands;
+mod conclusive;
 mod embedded;
 mod files;
 mod judge;

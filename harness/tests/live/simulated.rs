@@ -114,6 +114,7 @@ fn a_long_ttl_leaves_a_slow_link_within_a_fixed_timeout_of_half_a_second() {
     }
 }
 
+/// `live_runs` relies on these rows: the gate only samples the same bugs on real servers.
 #[test]
 fn the_judge_finds_the_planted_bugs_of_the_simulator() {
     for (scenario, system, invariant) in [
@@ -122,6 +123,7 @@ fn the_judge_finds_the_planted_bugs_of_the_simulator() {
         ("clock-drift", Planted::lock(LockBug::NoDriftMargin), Invariant::Witness),
         ("slow-link", Planted::lock(LockBug::ValidFromReply), Invariant::Witness),
         ("even-split", Planted::lock(LockBug::HalfIsEnough), Invariant::Witness),
+        ("reply-lost", Planted::lock(LockBug::NoUndo), Invariant::NoGhost),
     ] {
         let mut runs = plans_to_search(scenario)
             .map(|plan| simulate(&system, ALL, &plan, Scale::ONE).unwrap());

@@ -8,11 +8,12 @@ use redlatch_harness::internal::SCENARIOS;
 use redlatch_harness::live::node::Processes;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::random::Subject;
-use redlatch_harness::live::run::RunError;
+use redlatch_harness::live::run::{Run, RunError};
 use redlatch_harness::plan::FaultKind;
 
 use crate::adapters::{example, python};
 use crate::command::{assert_status, harness};
+use crate::conclusive::first_conclusive;
 
 /// Returns the example adapter of the docs with these edits, on servers without libfaketime.
 fn subject(edits: &[(&str, &str)]) -> Subject {
@@ -31,6 +32,20 @@ fn plans(subject: &Subject) -> impl Iterator<Item = Plan> {
 
 fn calm_plan(subject: &Subject) -> Plan {
     Plan { faults: Vec::new(), ..plans(subject).next().expect("a plan") }
+}
+
+/// Runs `calm` until it has a verdict, and no stall has made it skip the check `title`.
+fn check_calm(subject: &Subject, title: &str) -> Result<Run, RunError> {
+    let is_conclusive = |result: &Result<Run, RunError>| match result {
+        Ok(run) => !notes(run).contains(&format!("{title} was skipped")),
+        Err(error) => matches!(error, RunError::Violated(_)),
+    };
+    first_conclusive(|seed| subject.check_scenario("calm", seed), is_conclusive)
+}
+
+/// Returns the list of what a run has not tested.
+fn notes(run: &Run) -> String {
+    run.case(String::new()).proven.unwrap_or_default()
 }
 
 /// Asserts that a calm plan fails with `cause`, and returns the folder of the failure.
@@ -55,19 +70,13 @@ fn a_client_that_gets_no_lock_does_not_pass() {
 
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
-fn a_run_that_proves_nothing_does_not_replace_a_violation() {
+fn a_violation_can_be_replayed_and_a_run_that_proves_nothing_does_not_replace_it() {
     let subject = subject(&[("nx=True, ", "")]);
-    assert_fails(&subject, "holder");
+    let folder = assert_fails(&subject, "holder");
+    assert_status(&harness(&folder, &["replay", "."]), 1);
 
     let void = Plan { scenario: "none".to_owned(), ..calm_plan(&subject) };
     assert!(matches!(subject.check(&void), Err(TestCaseError::Reject(_))));
-}
-
-#[test]
-#[ignore = "needs the adapters of `just setup`"]
-fn the_command_replays_the_folder_of_a_failure() {
-    let folder = assert_fails(&subject(&[("nx=True, ", "")]), "holder");
-    assert_status(&harness(&folder, &["replay", "."]), 1);
 }
 
 #[test]
@@ -86,11 +95,11 @@ fn a_slow_first_connection_is_no_grant_of_an_expired_lock() {
 #[ignore = "needs the adapters of `just setup`"]
 fn calm_warns_of_a_renewal_that_never_runs_and_is_silent_on_abilities_that_are_not_claimed() {
     let subject = subject(&[("OPS = {", "OPS = {\"acquire_renewed\": acquire, ")]);
-    let run = subject.check_scenario("calm", 1).expect("only a warning");
+    let run = check_calm(&subject, "Renewal in the background").expect("only a warning");
 
     let is_warned = run.warnings().any(|it| it.story().contains("expired on healthy nodes"));
     assert!(is_warned, "{:?}", run.findings);
-    let skipped = run.case(String::new()).proven.unwrap_or_default();
+    let skipped = notes(&run);
     assert!(!skipped.contains("`extend`"), "{skipped}");
 }
 
@@ -98,8 +107,7 @@ fn calm_warns_of_a_renewal_that_never_runs_and_is_silent_on_abilities_that_are_n
 #[ignore = "needs the adapters of `just setup`"]
 fn calm_judges_a_named_key_and_lists_only_what_the_adapter_offers() {
     let skipped = |edits: &[(&str, &str)]| {
-        let run = subject(edits).check_scenario("calm", 1).expect("a correct client");
-        run.case(String::new()).proven.unwrap_or_default()
+        notes(&subject(edits).check_scenario("calm", 1).expect("a correct client"))
     };
     let [hashes, names] = crate::adapters::HASHED_KEY;
 
@@ -154,7 +162,7 @@ fn calm_fails_a_renewal_that_outlives_a_failed_release() {
         ("    return {}\n", "    del locks[request['handle']]\n    return {}\n"),
     ]);
 
-    let Err(RunError::Violated(text)) = subject.check_scenario("calm", 1) else {
+    let Err(RunError::Violated(text)) = check_calm(&subject, "A release that fails") else {
         panic!("no failure")
     };
     assert!(text.contains("Stop the renewal before the release"), "{text}");
