@@ -7,19 +7,16 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::Arc;
 
 use redlatch_harness::check::Invariants;
 use redlatch_harness::history::{Event, History, Process, What};
-use redlatch_harness::internal::{PIPE, Scale, Scenario, Setup, run};
-use redlatch_harness::live::node::Processes;
+use redlatch_harness::internal::PIPE;
 use redlatch_harness::plan::{Plan, Profile};
 use redlatch_harness::sim::{Shipped, System, replay};
 use redlatch_simulator::internal::bugs::{NodeBug, Planted};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-use crate::alone;
-use crate::canaries::{SIZES, adapter};
+use crate::fixture::{adapter, has_verdict, run_scenario};
 
 #[derive(Clone, Default)]
 struct FencedLock {
@@ -156,14 +153,7 @@ fn simulated_histories_are_linearizable() {
 
 #[test]
 fn histories_of_real_servers_are_linearizable() {
-    let _alone = alone();
-    let setup = Setup {
-        backend: Arc::new(Processes::new()),
-        adapter: adapter("native"),
-        prefix: "order".to_owned(),
-    };
-    let scenario = Scenario::named("restart-with-data").expect("a scenario");
-    let run = run(&setup, &scenario.plan(1, SIZES), Scale::ONE).expect("a run");
+    let run = run_scenario(adapter("native"), "restart-with-data", has_verdict);
     // Allow for the longest time that the harness may take to read a client's output line.
     let delay = (PIPE + run.stall).as_nanos().try_into().expect("less than centuries");
     assert!(is_linearizable(&run.case(String::new()).history, delay));
