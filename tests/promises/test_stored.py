@@ -34,6 +34,10 @@ def field(lease, name):
     return re.search(rf" {name}=(\w+)", lease)[1]
 
 
+def token(lease):
+    return re.search("[0-9a-f]{40}", lease)[0]
+
+
 def stopped_clock(millis):
     """Returns an environment in which the wall clock stands still, so that no key expires."""
     [library] = Path("/usr/lib").glob("**/faketime/libfaketime.so.1")
@@ -48,6 +52,13 @@ def stopped_clock(millis):
     }
 
 
+def start_server(test, *options, env=None):
+    server = Server(test.enterContext(tempfile.TemporaryDirectory()), *options, env=env)
+    test.addCleanup(server.process.wait)
+    test.addCleanup(server.process.terminate)
+    return server
+
+
 class Node:
     """The tests of one record of record.py, on a server that is restored from it."""
 
@@ -57,10 +68,7 @@ class Node:
         self.server = self.restore(self.record["time_ms"])
 
     def restore(self, millis):
-        folder = self.enterContext(tempfile.TemporaryDirectory())
-        server = Server(folder, env=stopped_clock(millis))
-        self.addCleanup(server.process.wait)
-        self.addCleanup(server.process.terminate)
+        server = start_server(self, env=stopped_clock(millis))
 
         # For the restart guard, this is still the same process.
         run_id = re.search(r"run_id:(\w+)", " ".join(server.ask("INFO", "server")))[1]
@@ -214,6 +222,13 @@ class Files(unittest.TestCase):
         for plan in released("plan.json"):
             run(HARNESS, "replay", "--out", WORK / "replay", plan.parent)
 
+    def test_a_plan_keeps_the_restart_guard_off(self):
+        # The simulator shows this without a run in real time.
+        for plan in released("unguarded-plan.json"):
+            command = [HARNESS, "live", "--simulated", "--plan", plan, "--out", WORK / "replay"]
+            ended = subprocess.run(command, capture_output=True, text=True, timeout=120)
+            self.assertIn("an unguarded plan needs real servers", ended.stdout, ended.stderr)
+
     def test_the_commands_of_reports_replay_their_runs(self):
         for file in released("replay.txt"):
             run(HARNESS, *file.read_text().split()[1:], "--out", WORK / "replay")
@@ -223,12 +238,43 @@ class Files(unittest.TestCase):
             self.assertIn("<svg", run("node", "harness/simulator/src/report/page/svg.mjs", history))
 
     def test_leases_are_released_with_the_old_configuration(self):
+        [server] = self.enterContext(start_servers(1))
         for file, config in itertools.product(released("lease.*"), released("redlatch.toml")):
             lease = unexpired(file.read_text())
-            with start_servers(1) as [server]:
-                server.ask("SET", "lock:deploy", re.search("[0-9a-f]{40}", lease)[0], "EX", "600")
-                flags = ["--json", "--config", config, "-n", server.url]
-                self.assertTrue(
-                    json.loads(run(REDLATCH, "release", *flags, input=lease))["released"]
-                )
-                self.assertEqual(server.ask("EXISTS", "lock:deploy"), ["0"])
+            server.ask("FLUSHALL")
+            server.ask("SET", "lock:deploy", token(lease), "EX", "600")
+            flags = ["--json", "--config", config, "-n", server.url]
+            self.assertTrue(json.loads(run(REDLATCH, "release", *flags, input=lease))["released"])
+            self.assertEqual(server.ask("EXISTS", "lock:deploy"), ["0"])
+
+    def test_a_configuration_sets_the_fence_retention(self):
+        server = start_server(self, env=stopped_clock(int(time.time() * 1000)))
+        flags = ["--config", HERE / "released/804073c4/redlatch.toml", "-n", server.url]
+        run(REDLATCH, "declare-fresh", *flags, "--node-timeout=9s")
+        run(REDLATCH, "acquire", *flags, "--node-timeout=9s", "deploy")
+        self.assertEqual(server.ask("TTL", "redlatch:fence:{lock:deploy}"), ["3600"])
+
+    def test_a_lease_names_the_node_that_is_on_probation(self):
+        # A lease has a hash of its addresses. These are the same in each run, unlike ports.
+        folder = self.enterContext(tempfile.TemporaryDirectory())
+        servers = {it: start_server(self, "--unixsocket", f"{folder}/{it}.sock") for it in "abc"}
+        nodes = [f"--node=redis+unix:///proc/self/cwd/{it}.sock" for it in "cab"]
+        flags = ["--config", os.devnull, "--key-prefix=lock:", "--node-timeout=3s", *nodes]
+
+        for file, emptied in itertools.product(HERE.glob("released/804073c4/lease.*"), "abc"):
+            lease = unexpired(file.read_text())
+            for server in servers.values():
+                server.ask("SET", "lock:deploy", token(lease), "EX", "600")
+            servers[emptied].ask("DEL", "lock:deploy")
+
+            ended = subprocess.run(
+                [REDLATCH, "extend", *flags],
+                cwd=folder,
+                input=lease,
+                capture_output=True,
+                text=True,
+                timeout=120,
+            )
+            # Node c is on probation, so the only majority is a and b.
+            with self.subTest(file.name, emptied=emptied):
+                self.assertEqual(ended.returncode, 0 if emptied == "c" else 76, ended.stderr)
