@@ -4,6 +4,7 @@ It has to find the bugs that lock libraries have had, and must accuse no client 
 """
 
 import argparse
+import os
 import re
 import signal
 import subprocess
@@ -206,8 +207,12 @@ EDITS = {
 }
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
 JOBS, BUSY_JOBS = 2, 4
-# The gate has time for one in three of the clients that suit its sample.
-SAMPLE_STEP = 3
+# The sample always seeks these bugs. The other bugs that suit it, and the styles, take turns.
+ALWAYS_SAMPLED = ["get-then-delete", "one-server watches no-watch", "one-server dies"]
+ALWAYS_SAMPLED += ["in-extension one-node"]
+BASE_SEED = int(os.environ.get("REDLATCH_BASE_SEED") or 0)
+# The sample repeats a run that has proved nothing, up to this many runs in all.
+MAX_RUNS = 4
 UNSAFE = ("holder without a majority", "two holders")
 NO_LOCK = ("no lock",)
 NO_EXTENSION = ("extensions of them failed",)
@@ -439,10 +444,13 @@ def rehearse(has_bug: bool) -> bool:
     return not wrong
 
 
-def is_in_sample(traits: str, words: tuple[str, ...]) -> bool:
-    """Whether the commands themselves show the bug, however busy the machine is."""
-    # `canaries.rs` looks for this one.
-    return words[0].startswith(SURE) and traits != "delete-any"
+def sample_bugs(bugs: list[tuple[str, str, tuple[str, ...], str]]) -> list[int]:
+    """Returns the indexes of some bugs that the commands show, however busy the machine is."""
+    sure = [at for at, bug in enumerate(bugs) if bug[2][0].startswith(SURE)]
+    always = [at for at in sure if bugs[at][0] in ALWAYS_SAMPLED]
+    # `canaries.rs` looks for `delete-any`.
+    others = [at for at in sure if at not in always and bugs[at][0] != "delete-any"]
+    return [others[BASE_SEED % len(others)], *always]
 
 
 def find_bugs(seeds: range, is_sample: bool, ttl: str | None) -> bool:
@@ -454,16 +462,20 @@ def find_bugs(seeds: range, is_sample: bool, ttl: str | None) -> bool:
         flags = scenarios if scenarios == RANDOM else f"--smoke --scenario {scenarios}"
         if ttl and "--ttl" not in flags:
             flags += f" --ttl {ttl}"
-        verdicts, lines = live(traits, run[1], *flags.split(), "--jobs", "1")
-        failures = lines["skipped" if bug in WARNINGS else "FAILED"]
-        found = any(word in line for word in words for line in failures)
+        for _ in range(MAX_RUNS if is_sample else 1):
+            verdicts, lines = live(traits, run[1], *flags.split(), "--jobs", "1")
+            failures = lines["skipped" if bug in WARNINGS else "FAILED"]
+            found = any(word in line for word in words for line in failures)
+
+            skipped_rule = f"`{words[0].removeprefix('--rule ')}` was skipped"
+            is_untested = any(skipped_rule in line for line in lines["untested"])
+            if found or not (is_untested or "unknown" in verdicts):
+                break
         if not found:
             print(f"missed: {traits}, in {scenarios} with seed {run[1]}:", *verdicts, *failures)
         return found
 
-    chosen = [at for at, bug in enumerate(bugs) if not is_sample or is_in_sample(bug[0], bug[2])]
-    if is_sample:
-        chosen = chosen[::SAMPLE_STEP]
+    chosen = sample_bugs(bugs) if is_sample else range(len(bugs))
     # With a long ttl, the runs mostly wait.
     with ThreadPoolExecutor(BUSY_JOBS if is_sample or ttl else JOBS) as pool:
         found = list(pool.map(is_found, [(at, seed) for at in chosen for seed in seeds]))
@@ -474,23 +486,21 @@ def find_bugs(seeds: range, is_sample: bool, ttl: str | None) -> bool:
 def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
     flags = ["--scenario", "calm"] if is_sample else ["--smoke", "--jobs", str(BUSY_JOBS)]
     verdicts, warned = [], 0
-    styles = STYLES[::SAMPLE_STEP] if is_sample else STYLES + ANONYMOUS + BUNDLED
+    styles = [STYLES[BASE_SEED % len(STYLES)]] if is_sample else STYLES + ANONYMOUS + BUNDLED
     clients = [(style, flags) for style in styles]
     if not is_sample:
         clients += [(style, ["--smoke", "--scenario", *it.split()]) for style, it in TWINS]
     runs = [(style, seed, flags) for style, flags in clients for seed in seeds]
-    # A smoke run has its own jobs.
-    with ThreadPoolExecutor(BUSY_JOBS if is_sample else 1) as pool:
-        ended = pool.map(lambda run: live(run[0], run[1], *run[2]), runs)
-        for (style, _, _), (more, lines) in zip(runs, ended, strict=True):
-            doubts = [words for words, allowed in DOUBTS.items() if allowed not in style.split()]
-            warnings = [line for line in lines["warning"] if any(it in line for it in doubts)]
-            verdicts += more
-            warned += len(warnings)
-            for line in lines["FAILED"] + warnings:
-                print(f"accused: {style or 'plain'}: {line}", flush=True)
-            for line in lines["unknown"]:
-                print(f"not judged: {style or 'plain'}: {line}", flush=True)
+    for style, seed, flags in runs:
+        more, lines = live(style, seed, *flags)
+        doubts = [words for words, allowed in DOUBTS.items() if allowed not in style.split()]
+        warnings = [line for line in lines["warning"] if any(it in line for it in doubts)]
+        verdicts += more
+        warned += len(warnings)
+        for line in lines["FAILED"] + warnings:
+            print(f"accused: {style or 'plain'}: {line}", flush=True)
+        for line in lines["unknown"]:
+            print(f"not judged: {style or 'plain'}: {line}", flush=True)
     failed, unknown = verdicts.count("failed"), verdicts.count("unknown")
     counts = f"{failed} failed, {unknown} unknown, {warned} false warnings"
     print(f"{len(clients)} correct clients: {len(verdicts)} runs, {counts}")
@@ -499,7 +509,7 @@ def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--sample", action="store_true", help="the gate's part: about a minute")
+    parser.add_argument("--sample", action="store_true", help="the gate's part: half a minute")
     parser.add_argument("--seeds", type=int, default=3, help="how many seeds to try")
     parser.add_argument("--only", choices=["bugs", "correct"], help="one half of the runs")
     parser.add_argument("--ttl", help="seek the bugs with this ttl, such as 2s")
