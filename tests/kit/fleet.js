@@ -1,12 +1,12 @@
 // Redis servers, proxies before them, and a way for a program in any runtime to break them.
-import { writeFileSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after } from "node:test";
 import { CLI, NPM_TESTS, require } from "./paths.js";
 import { port } from "./ports.js";
 import { folder, run, start, stop, until } from "./processes.js";
 import { close, listen, send, startFaults, startUpstash, text } from "./stub.js";
-import { isTimeVirtual, serverEnvironment, untilIdle, waitForServer } from "./time.js";
+import { ignoreEvents, isTimeVirtual, serverEnvironment, untilIdle, waitForServer } from "./time.js";
 import { webdis } from "./tools.js";
 
 const { Redis } = require("ioredis");
@@ -23,7 +23,6 @@ export async function startRedis(redisPort, args = [], program = "redis-server")
     client.on("error", () => {});
     await alive(process, client.ping());
     waitForServer(process, redisPort);
-    if (isTimeVirtual()) sendWhenIdle(client);
     const clients = [client];
     return {
         process,
@@ -39,11 +38,31 @@ export async function startRedis(redisPort, args = [], program = "redis-server")
     };
 }
 
+/** Starts servers for all tests of a file. */
+export async function useServers(count, args) {
+    const servers = await Promise.all(Array.from({ length: count }, async () => startRedis(await port(), args)));
+    after(() => Promise.all(servers.map((server) => server.close())));
+    await preventRaces(servers);
+    return servers;
+}
+
 /**
- * Lets each command of a test wait for the commands in flight. A call returns when a majority has
- * replied, so the test could otherwise read or change a node that has not handled the call yet.
+ * Keeps a test from racing with a node outside the majority, which may not have handled a call yet
+ * when the call returns. A single server is always in the majority.
  */
+async function preventRaces(servers) {
+    if (servers.length === 1) return;
+
+    if (isTimeVirtual()) for (const { client } of servers) sendWhenIdle(client);
+    // An example may start its servers although the CLI is not built.
+    else if (existsSync(CLI)) await loadScripts(servers);
+}
+
+/** Lets each command of a test wait for the commands in flight. */
 function sendWhenIdle(client) {
+    ignoreEvents(client.stream);
+    client.on("connect", () => ignoreEvents(client.stream));
+
     const sendCommand = client.sendCommand.bind(client);
     client.sendCommand = (command, stream) => {
         // ioredis sends its handshake through this method too.
@@ -62,19 +81,6 @@ export async function loadScripts(servers) {
     const nodes = servers.map((server) => `--node=redis://127.0.0.1:${server.port}`);
     const { code, log } = await run(CLI, ["load-scripts", "--config=/dev/null", "--node-timeout=20s", ...nodes]);
     if (code !== 0) throw new Error(`cannot load the scripts: ${log}`);
-}
-
-/** One server is always in the majority. In virtual time, `sendWhenIdle` waits for the scripts. */
-async function prepare(servers) {
-    if (servers.length > 1 && !isTimeVirtual()) await loadScripts(servers);
-}
-
-/** Starts servers for all tests of a file. */
-export async function useServers(count, args) {
-    const servers = await Promise.all(Array.from({ length: count }, async () => startRedis(await port(), args)));
-    after(() => Promise.all(servers.map((server) => server.close())));
-    await prepare(servers);
-    return servers;
 }
 
 /**
@@ -201,7 +207,7 @@ function answers(node) {
 /** Some nodes, and a server by which programs control them. */
 export async function startFleet(kinds) {
     const nodes = await Promise.all(kinds.map(startNode));
-    await prepare(nodes.map(({ redis }) => redis));
+    await preventRaces(nodes.map(({ redis }) => redis));
     const faults = await startFaults(`${nodes[0].access.url}/`);
     const actions = {
         async redis({ node, args }) {
@@ -215,6 +221,7 @@ export async function startFleet(kinds) {
             const { redis } = nodes[node];
             redis.client.disconnect();
             nodes[node].redis = await startRedis(redis.port);
+            if (isTimeVirtual()) sendWhenIdle(nodes[node].redis.client);
             await answers(nodes[node]);
         },
         async hang({ node }) {

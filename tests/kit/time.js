@@ -26,8 +26,10 @@ let clockFile;
 const timers = new Map();
 /** Each resolves when a server has had a turn. */
 const turns = new Set();
-/** How many I/O events those turns have caused. */
-let ownEvents = 0;
+/** How many I/O events came from the sockets of `ignoreEvents`. */
+let ignoredEvents = 0;
+/** The count of the other events when the servers were last found idle. */
+let eventsWhenIdle;
 /** The pending result of `untilIdle`. Callers share it, so that they continue in their order. */
 let idle;
 
@@ -94,6 +96,11 @@ export function untilIdle() {
     return idle;
 }
 
+/** Declares that the replies on a fixture's own socket are no sign of a client's activity. */
+export function ignoreEvents(socket) {
+    socket.on("data", () => (ignoredEvents += 1));
+}
+
 /** Lets the process end although a test has abandoned a lock, whose timers would keep it alive. */
 export function dropTimers() {
     for (const handle of timers.keys()) stopTimer(handle);
@@ -127,9 +134,9 @@ export function waitForServer(server, port) {
     const endTurns = () => pending.forEach((end) => void end());
     turns.add(turn);
 
+    ignoreEvents(socket);
     socket.on("error", () => {});
     socket.on("data", (bytes) => {
-        ownEvents += 1;
         const replies = bytes.toString().split("\n").length - 1;
         for (const end of pending.splice(0, replies)) end();
     });
@@ -190,21 +197,30 @@ function idleTickMs() {
 }
 
 async function visitUntilQuiet() {
-    let events;
+    let events = await countEvents();
+    // Without a reply since then, no call has got a majority. This keeps polling cheap.
+    if (!isVirtual || events === eventsWhenIdle) return;
+
     let quietRounds = 0;
-    for (let round = 0; isVirtual && quietRounds < QUIET_ROUNDS && round < MAX_ROUNDS; round += 1) {
+    for (let round = 0; quietRounds < QUIET_ROUNDS && round < MAX_ROUNDS; round += 1) {
         const before = events;
         events = await visitServers();
         quietRounds = events === before ? quietRounds + 1 : 0;
     }
+    eventsWhenIdle = events;
 }
 
-/** Gives each server a turn. Returns how many other I/O events this process has had so far. */
+/** Gives each server a turn, and then counts the events. */
 async function visitServers() {
     await Promise.all([...turns].map((turn) => turn()));
+    return countEvents();
+}
+
+/** Returns how many I/O events this process has had so far, apart from the ignored ones. */
+async function countEvents() {
     // libuv counts the events of a poll only after their callbacks.
     await new Promise((resolve) => real.setImmediate(resolve));
-    return performance.nodeTiming.uvMetricsInfo.events - ownEvents;
+    return performance.nodeTiming.uvMetricsInfo.events - ignoredEvents;
 }
 
 function setServers(ms) {
