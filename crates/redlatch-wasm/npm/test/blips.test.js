@@ -76,7 +76,10 @@ const clients = {
         shortTtl: 6000,
         sleep,
         async run(url, call) {
-            const redis = new Redis(url, { socketTimeout: 2000 }).on("error", () => {});
+            // By default ioredis 6 backs off, with up to 200 ms of jitter. After a refusing port,
+            // it can reconnect later than a release waits, and the key stays until it expires.
+            const options = { socketTimeout: 2000, retryStrategy: () => 50 };
+            const redis = new Redis(url, options).on("error", () => {});
             await callOn(new Redlatch([ioredis(redis)]), call).finally(() => redis.disconnect());
         },
     },

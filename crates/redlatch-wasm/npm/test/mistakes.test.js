@@ -37,6 +37,8 @@ const secure = await startTls("no");
 const mutual = await startTls("yes");
 
 const [open, guarded, full, old] = await useServers(4);
+// A proxy changes the scripts on their way to this one.
+await old.client.script("FLUSH");
 await guarded.client.config("SET", "requirepass", "sesame");
 await full.client.config("SET", "maxmemory", "1");
 
