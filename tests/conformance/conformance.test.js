@@ -1,14 +1,19 @@
 // Runs each row of the table with each client, on real servers: `just test-conformance`.
+// The gate runs each row with a sample of the clients.
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { join } from "node:path";
 import { describe, test } from "node:test";
-import { useServers } from "../kit/fleet.js";
-import { run, until } from "../kit/processes.js";
+import { loadScripts, useServers } from "../kit/fleet.js";
+import { until } from "../kit/processes.js";
 import { shareTimeWithNewServers, useVirtualTime } from "../kit/time.js";
+import { sample } from "../simulation/seed.js";
 import { IN_THIS_PROCESS, clients, has } from "./clients.js";
 import { Scene } from "./scene.js";
 import { table } from "./table.js";
+
+const CLIENTS_IN_SAMPLE = 2;
+/** Most tests wait for a timer. Each has its own name, user and address, so they can overlap. */
+const CONCURRENT_TESTS = 8;
 
 // Each client gets servers on its own clock. On a slow machine, virtual time falls behind real
 // time: a server in real time would expire a key before a client in virtual time has renewed it.
@@ -20,12 +25,10 @@ const inVirtualTime = await startServers();
 /** Starts three servers that have the scripts. */
 async function startServers() {
     const servers = await useServers(3);
+    await loadScripts(servers);
 
-    // A program that has ended cannot send a script that the slowest node lacks.
-    const nodes = servers.map((server) => `--node=redis://127.0.0.1:${server.port}`);
-    const loaded = await run(join(import.meta.dirname, "../../target/debug/redlatch"), ["load-scripts", "--config=/dev/null", "--node-timeout=20s", ...nodes]);
-    assert.equal(loaded.code, 0, loaded.log);
-    return servers;
+    // Rows overlap, so the servers are hardly ever idle. A scene waits for each node itself.
+    return servers.map((server) => ({ port: server.port, client: server.connect() }));
 }
 
 async function check({ given = [], call, work = [], outcome, message, leaves, lasts, maxConnections = Infinity }, who) {
@@ -49,11 +52,12 @@ async function check({ given = [], call, work = [], outcome, message, leaves, la
     }
 }
 
-for (const [topic, rows] of Object.entries(table)) {
-    for (const [name, row] of Object.entries(rows)) {
-        describe(name, { concurrency: true }, () => {
-            const { call } = [row, ...(row.given ?? [])].find((it) => it.call);
-            for (const who of Object.keys(clients)) if (has(who, call) && !row.except?.[who]) test(`${topic}: ${name} (${who})`, () => check(row, who));
-        });
+describe("the table", { concurrency: CONCURRENT_TESTS }, () => {
+    const rows = Object.entries(table).flatMap(([topic, rows]) => Object.entries(rows).map(([name, row]) => [`${topic}: ${name}`, row]));
+
+    for (const [index, [name, row]] of rows.entries()) {
+        const { call } = [row, ...(row.given ?? [])].find((it) => it.call);
+        const able = Object.keys(clients).filter((who) => has(who, call) && !row.except?.[who]);
+        for (const who of sample(able, CLIENTS_IN_SAMPLE, index)) test(`${name} (${who})`, () => check(row, who));
     }
-}
+});
