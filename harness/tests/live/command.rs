@@ -4,11 +4,14 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use redlatch_harness::internal::SCENARIOS;
-use redlatch_harness::live::node::{Backend, Processes};
+use redlatch_harness::internal::{SCENARIOS, Scenario, Sizes};
+use redlatch_harness::live::node::{Backend, Pace, Processes};
 use tempfile::TempDir;
 
 use crate::adapters::{STAND_IN, example, python};
+use crate::sample::sample;
+
+const SIZES: Sizes = Sizes { nodes: 3, clients: 2, pace: Pace::Quick };
 
 /// A lock client that contacts no node and grants every lock.
 const LIAR: &str = r#"
@@ -207,12 +210,8 @@ fn a_scenario_that_needs_a_fence_is_only_named_in_the_closing_lines() {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_plan_is_rejected_if_its_faults_miss_the_only_server_of_a_client() {
-    use redlatch_harness::internal::{Scenario, Sizes};
-    use redlatch_harness::live::node::Pace;
-
     let folder = TempDir::new().expect("a folder");
-    let sizes = Sizes { nodes: 3, clients: 2, pace: Pace::Quick };
-    let mut plan = Scenario::named("node-hung").expect("a scenario").plan(7, sizes);
+    let mut plan = Scenario::named("node-hung").expect("a scenario").plan(7, SIZES);
     plan.faults[0].target = redlatch_harness::plan::Target::Node(1);
     fs::write(folder.path().join("plan.json"), plan.to_json_pretty()).expect("a file");
 
@@ -233,7 +232,7 @@ fn a_client_that_blocks_without_nodes_leaves_nobody_untested() {
     let block = "    except redis.ConnectionError: time.sleep(600)\n";
     let in_acquire = example().replace(handler, &format!("{block}{handler}"));
 
-    for source in [in_init, in_acquire] {
+    for source in sample([in_init, in_acquire]) {
         let args = ["live", "--smoke", "--scenario=calm", "--", &python(), "-c", &source];
         let text = text(&harness(folder.path(), &args));
         assert!(text.contains("\nuntested  The rule `nobody` was skipped"), "{text}");
@@ -349,7 +348,11 @@ fn a_baseline_names_each_command_that_compares_no_token() {
     let release = r#"node.eval(RELEASE, 1, *locks.pop(request["handle"]))"#;
     let deletes_twice = r#"node.delete(key := locks.pop(request["handle"])[0]) + node.unlink(key)"#;
     let (python, source) = (python(), example().replace(release, deletes_twice));
-    let args = ["live", "--smoke", "--scenario=calm", "--write-baseline=known", "--"];
+    // A plan runs once, whereas a scenario would run five times for a baseline.
+    let plan = Scenario::named("calm").expect("a scenario").plan(1, Sizes { nodes: 1, ..SIZES });
+    fs::write(folder.path().join("plan.json"), plan.to_json_pretty()).expect("a file");
+
+    let args = ["live", "--plan=plan.json", "--write-baseline=known", "--"];
     let output = harness(folder.path(), &[&args[..], &[&python, "-c", &source]].concat());
     assert_status(&output, 0);
 

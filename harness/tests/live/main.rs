@@ -11,6 +11,7 @@ mod files;
 mod judge;
 mod library;
 mod rehearse;
+mod sample;
 #[path = "../../../tests/simulation/seed.rs"]
 mod seed;
 mod serve;

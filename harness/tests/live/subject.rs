@@ -14,6 +14,7 @@ use redlatch_harness::plan::FaultKind;
 use crate::adapters::{example, python};
 use crate::command::{assert_status, harness};
 use crate::conclusive::first_conclusive;
+use crate::sample::sample;
 
 /// Returns the example adapter of the docs with these edits, on servers without libfaketime.
 fn subject(edits: &[(&str, &str)]) -> Subject {
@@ -106,22 +107,18 @@ fn calm_warns_of_a_renewal_that_never_runs_and_is_silent_on_abilities_that_are_n
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn calm_judges_a_named_key_and_lists_only_what_the_adapter_offers() {
-    let skipped = |edits: &[(&str, &str)]| {
-        notes(&subject(edits).check_scenario("calm", 1).expect("a correct client"))
-    };
     let [hashes, names] = crate::adapters::HASHED_KEY;
-
-    let text = skipped(&[hashes, names]);
-    assert!(!text.contains("lock's key") && !text.contains("Renewal"), "{text}");
-
-    let text = skipped(&[hashes]);
-    assert!(text.contains("No node had the lock's key"), "{text}");
-    assert!(!text.contains("extensions, ") && !text.contains("Renewal"), "{text}");
-
     let broken =
         r#"OPS = {"acquire_renewed": lambda it: dict(ok=False, kind="other", error="typo"), "#;
-    let text = skipped(&[("OPS = {", broken)]);
-    assert!(text.contains("Renewal in the background was skipped"), "{text}");
+
+    for (edits, listed, unlisted) in sample([
+        (&[hashes, names][..], "", &["lock's key", "Renewal"][..]),
+        (&[hashes], "No node had the lock's key", &["extensions, ", "Renewal"]),
+        (&[("OPS = {", broken)], "Renewal in the background was skipped", &[]),
+    ]) {
+        let text = notes(&subject(edits).check_scenario("calm", 1).expect("a correct client"));
+        assert!(text.contains(listed) && !unlisted.iter().any(|it| text.contains(it)), "{text}");
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::conclusive::first_conclusive;
 use crate::fixture::{
     SIZES, adapter, harness, has_verdict, plan, run_plan, run_plans, run_scenario, setup, toy,
 };
+use crate::sample::sample;
 use crate::seed::is_in_sample;
 use crate::unguarded;
 
@@ -148,11 +149,6 @@ fn a_correct_client_with_timed_waits_is_not_accused() {
         assert!(run.counts.grants > 0);
         assert!(run.violations().count() == 0, "{:?}: {:?}", run.plan, run.findings);
     }
-}
-
-/// Returns one of these cases, or all of them without sampling.
-fn sample<T, const COUNT: usize>(cases: [T; COUNT]) -> impl Iterator<Item = T> {
-    (0..).zip(cases).filter_map(|(index, case)| is_in_sample(index, COUNT).then_some(case))
 }
 
 mod nightly {

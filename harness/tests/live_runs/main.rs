@@ -5,6 +5,8 @@ mod canaries;
 mod conclusive;
 mod fixture;
 mod linearizable;
+#[path = "../live/sample.rs"]
+mod sample;
 mod scripted;
 #[path = "../../../tests/simulation/seed.rs"]
 #[expect(dead_code, reason = "real servers do not repeat a seed, so only the sample is used")]
