@@ -8,18 +8,19 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+from libraries import ROOT, Libraries, today
 from servers import Server
 
 # The commit whose docs are promised. Each release changes this line.
 COMMIT = "804073c4"
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
 WORK = ROOT / "target/promises"
 REDLATCH, HARNESS = ROOT / "target/debug/redlatch", ROOT / "target/debug/redlatch-harness"
 # Where `just test-npm` has installed today's package.
 NPM = ROOT / "target/npm/fresh"
-TOKIO_FEATURES = ["io-util", "macros", "net", "rt-multi-thread", "signal", "sync", "time"]
+# The gate takes only the CLI of the last release, which contains its Rust client and its scripts.
+IS_SAMPLE = "REDLATCH_SAMPLE" in os.environ
 
 # The gate builds beside the tests and writes the same files, so each process waits for the other.
 WORK.mkdir(parents=True, exist_ok=True)
@@ -52,34 +53,37 @@ def checkout() -> Path:
 
 
 @functools.cache
-def build_worker(tree: Path) -> Path:
-    """Builds worker.rs in a project of its own, with the client of this tree."""
-    name = "worker-today" if tree == ROOT else "worker-released"
-    project = WORK / name
-    project.mkdir(exist_ok=True)
-    shutil.copy(ROOT / "Cargo.lock", project)
-    (project / "Cargo.toml").write_text(f"""
-        package = {{ name = "{name}", edition = "2024" }}
-        bin = [{{ name = "{name}", path = "{HERE}/worker.rs" }}]
-        profile.dev.debug = false
-        [workspace]
-        [dependencies]
-        tokio = {{ version = "1", features = {TOKIO_FEATURES} }}
-        redlatch = {{ path = "{tree}/crates/redlatch", default-features = false }}
-    """)
-    run("cargo", "build", "--quiet", "--target-dir", WORK / "target", cwd=project)
-    return WORK / "target/debug" / name
+def build_release() -> Libraries:
+    """Builds the crates and the CLI of the last release, with today's third-party dependencies."""
+    tree = checkout()
+    shutil.copy(ROOT / "Cargo.lock", tree)
+    # `libraries.BUILD` needs an example, and the real ones take time.
+    example = tree / "crates/redlatch-types/examples/empty.rs"
+    example.parent.mkdir(exist_ok=True)
+    example.write_text("//! Empty.\nfn main() {}\n")
+
+    # Only the build folder is shared, so the old CLI does not replace today's.
+    folders = [f"--target-dir={WORK}/target", f"--config=build.build-dir='{ROOT}/target'"]
+    # This also keeps the old crates apart from today's in that folder if both have one version.
+    unoptimized = [
+        f"--config=profile.dev.package.{it}.opt-level=0"
+        for it in ("redlatch", "redlatch-core", "redlatch-node")
+    ]
+    return Libraries(tree, "--bin=redlatch", "--example=empty", *folders, *unoptimized)
+
+
+def build_cli() -> Path:
+    build_release()
+    return WORK / "target/debug/redlatch"
 
 
 @functools.cache
-def build_cli() -> Path:
-    """Builds the CLI of the last release."""
-    unoptimized = [
-        f"--config=profile.dev.package.{it}.opt-level=0" for it in ("redlatch", "redlatch-core")
-    ]
-    flags = ["--quiet", "--package=redlatch-cli", "--target-dir", WORK / "target"]
-    run("cargo", "build", *flags, *unoptimized, cwd=checkout())
-    return WORK / "target/debug/redlatch"
+def build_worker(is_released: bool = False) -> Path:
+    """Builds worker.rs with today's client, or with the client of the last release."""
+    program = WORK / ("worker-released" if is_released else "worker-today")
+    libraries = build_release() if is_released else today()
+    libraries.compile(HERE / "worker.rs", f"-o{program}", packages=["redlatch-cli"])
+    return program
 
 
 @functools.cache
@@ -101,7 +105,4 @@ def build_package() -> Path:
 
 
 if __name__ == "__main__":
-    build_worker(ROOT)
-    build_worker(checkout())
-    build_cli()
-    build_package()
+    build_release()

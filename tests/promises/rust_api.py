@@ -4,12 +4,12 @@ cargo-public-api and cargo-semver-checks do not follow a `pub use` into another 
 each type that `redlatch` has from `redlatch-types` would be gone.
 """
 
-import json
-import os
-import subprocess
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+
+import libraries
 
 CRATES = ["redlatch", "redlatch_core", "redlatch_node", "redlatch_simulator", "redlatch_harness"]
 CRATES += ["redlatch_wasm"]
@@ -17,17 +17,12 @@ CRATES += ["redlatch_wasm"]
 UNSTABLE = {"Freeze", "StructuralPartialEq", "UnsafeUnpin", "UnwindSafe", "RefUnwindSafe", "Unpin"}
 
 
-def facts(root: Path) -> Iterator[str]:
-    # Only rustdoc gets the unstable flag: with it, cargo would build the dependencies again.
-    rustdoc = root / "target/rustdoc-json"
-    rustdoc.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n')
-    rustdoc.chmod(0o755)
-    flags = {"RUSTDOC": str(rustdoc), "RUSTDOCFLAGS": "-Zunstable-options --output-format json"}
-    command = "cargo doc --locked --quiet --workspace --all-features --no-deps --lib"
-    # With an example, the dependencies have the features with which clippy has checked them.
-    command += " --example quick_start"
-    subprocess.run(command.split(), cwd=root, env=os.environ | flags, check=True)
-    crates = {file.stem: json.loads(file.read_text()) for file in root.glob("target/doc/*.json")}
+def facts() -> Iterator[str]:
+    with tempfile.TemporaryDirectory() as folder:
+        crates = {
+            name: libraries.today().document(name.replace("_", "-"), Path(folder))
+            for name in [*CRATES, "redlatch_types"]
+        }
     api = Api(crates)
     for name in CRATES:
         yield from api.describe(name, crates[name]["root"], name)

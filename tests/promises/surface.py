@@ -22,7 +22,7 @@ from shown import only_shown
 
 def facts(root: Path) -> list[str]:
     programs = root / "target/debug"
-    found = [*rust_api.facts(root), *declarations(root), *metrics(root)]
+    found = [*rust_api.facts(), *declarations(root), *metrics(root)]
     found += [*flags(programs / "redlatch"), *flags(programs / "redlatch-harness")]
     found += histories(programs / "redlatch-harness")
     with start_servers(1) as [server]:

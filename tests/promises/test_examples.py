@@ -9,7 +9,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from last_release import HARNESS, NPM, ROOT, TOKIO_FEATURES, WORK, checkout, environment, run
+from last_release import HARNESS, NPM, ROOT, checkout, environment, run
+from libraries import cargo, today
 from servers import start_servers, until
 
 # `redlatch` as a command: not a crate to add, a folder, or `redlatch-harness`.
@@ -19,22 +20,17 @@ MENTION = re.compile(
     r"redlatch (run|lead|acquire|extend|release|revoke|status)( --(?!help)[a-z-]+)?"
     r"|redlatch --key-prefix \S+"
 )
-STUBS = "report.sh export.sh backup.sh scheduler report backup python3 sleep a b COMMAND DAEMON …"
+STUBS = "report.sh export.sh backup.sh scheduler backup python3"
 # JavaScript that is only checked against the types: how to recognize it, and why it does not run.
 UNRUNNABLE = {
-    "upstash(": "a handler for Workers or Next.js, with Upstash",
-    "upstashFromEnv(": "a handler or a program, with Upstash",
     'connect("https://': "a handler for Next.js, with a REST API",
     "connect(env.REDIS_URL": "a handler for Workers",
     "connect(env.UPSTASH": "a handler for Workers, with Upstash",
     "extends DurableObject": "a Durable Object of Workers",
-    'runtime = "edge"': "a handler for Next.js",
     "webdis(": "a page, with Webdis",
     "await write(report": "a part of a program",
     "await write(lock.fence).finally": "a part of a program",
-    "export const redlatch": "the module of a framework that connects",
-    "export const locks": "the same, at the first use",
-    "export const { redlatch": "the same, with a function that disconnects",
+    "export const locks": "the module of a framework that connects at the first use",
     '/locks.js"': "a handler that imports this module",
     "import Redlock": "only an import",
 }
@@ -99,8 +95,7 @@ def javascript(tree):
             # The first block connects for all others. A recipe may open another connection.
             # An indented block is an excerpt of an example.
             start, *recipes = (it for it in found if not it.startswith(" "))
-            end = "for (const client of clients) await client.quit();" if "clients" in start else ""
-            found = [f"{start}{recipe}{end}\nprocess.exit();\n" for recipe in recipes]
+            found = [f"{start}{recipe}\nprocess.exit();\n" for recipe in recipes]
         yield from ((page, code) for code in found if 'from "redlatch' in code)
 
 
@@ -115,8 +110,8 @@ def rust_programs(tree):
 def rustdoc(tree):
     core = [tree / "crates/redlatch-core/src" / name for name in ("lib.rs", "session.rs")]
     for file in [*sorted(tree.glob("crates/redlatch/src/**/*.rs")), *core]:
-        # Their features would need another build of the crate.
-        if file.stem in ("fake", "metrics", "clock_faults"):
+        # Its example needs a Prometheus exporter, on which the crates do not depend.
+        if file.stem == "metrics":
             continue
         text = file.read_text().replace('env!("CARGO_MANIFEST_DIR")', f'"{tree}/crates/redlatch"')
         lines = re.findall(r"^ *//[/!] ?(?:#(?: |$))?(.*\n)", text, re.MULTILINE)
@@ -147,25 +142,15 @@ def with_urls_of(servers, text):
 
 
 def with_hosts_of(servers, code):
-    hosts = [f"{it}.example.com" for it in "abc"]
-    ports = [it.port for it in servers]
-    code = with_urls_of(servers, code)
-    for host, port in zip(hosts, ports, strict=True):
-        code = code.replace(f'host: "{host}", port: 6379', f'host: "127.0.0.1", port: {port}')
-    # A list of hosts with one port becomes a list of ports with one host.
-    code = code.replace(", ".join(f'"{it}"' for it in hosts), ", ".join(ports))
-    code = re.sub(r"\{ (host\w*), port: 6379 \}", r'{ \1: "127.0.0.1", port: \1 }', code)
+    ours = f'host: "127.0.0.1", port: {servers[1].port}'
+    code = with_urls_of(servers, code).replace('host: "b.example.com", port: 6379', ours)
     assert not re.search(r"example\.com|\b6379\b|https?://|REDIS_URL", code), code
     return code
 
 
 def runtime(code):
-    modules = NPM.parent / "node_modules"
     if 'from "bun"' in code:
-        return [min(modules.glob("@oven/bun-*/bin/bun")), "--no-install"]
-    if "Deno." in code:
-        flags = "--allow-net --allow-env --node-modules-dir=manual --no-lock --cached-only"
-        return [min(modules.glob("@deno/*/deno")), "run", *flags.split()]
+        return [min(NPM.parent.glob("node_modules/@oven/bun-*/bin/bun")), "--no-install"]
     return ["node"]
 
 
@@ -263,25 +248,20 @@ class Examples(unittest.TestCase):
         rest += 'declare var redlatch: import("redlatch").Redlatch;'
         rest += 'declare module "*/locks.js" { const redlatch: import("redlatch").Redlatch;'
         rest += "function locks(): Promise<typeof redlatch>; }"
-        # ioredis declares a plain `Error` for the errors of sockets.
-        rest += "interface Error { code?: string }"
-        # In JavaScript, Hono cannot know the type of a Worker's bindings.
-        for module in "cloudflare:workers", "hono", "bullmq", "*/payments.js":
+        for module in "cloudflare:workers", "bullmq", "*/payments.js":
             rest += f'declare module "{module}";'
         (folder / "rest.d.ts").write_text(rest)
         for number, (code, place) in enumerate(released(javascript).items()):
             if any(mark in code for mark in UNRUNNABLE):
-                # Without a type, nothing that is done with the variable would be checked.
-                typed = code.replace("let redlatch;", "/** @type {Redlatch} */ let redlatch;")
-                (folder / f"{number}-{re.sub(r'[^a-z0-9]', '-', place)}.mjs").write_text(typed)
+                (folder / f"{number}-{re.sub(r'[^a-z0-9]', '-', place)}.mjs").write_text(code)
         self.assertTrue(any(folder.glob("*.mjs")))
         options = "--allowJs --checkJs --strict false --skipLibCheck --noEmit --target es2022"
         options += " --module nodenext --types node"
         run("../node_modules/.bin/tsc", *options.split(), *folder.iterdir(), cwd=NPM)
 
-    def test_rust_programs_take_their_locks_and_the_api_docs_compile(self):
-        parts = never_called(released(rustdoc))
-        *programs, _ = build_all(released(rust_programs) | {parts: "rustdoc"})
+    def test_rust_programs_take_their_locks(self):
+        examples = released(rust_programs).items()
+        programs = [(self.compile(code, place), code, place) for code, place in examples]
         # Side by side, because some work for ten seconds.
         started = [(self.start(file, code), code, place) for file, code, place in programs]
         for (process, log), code, place in started:
@@ -291,15 +271,32 @@ class Examples(unittest.TestCase):
                 self.assertEqual(process.wait(120), 0, log.read_text())
                 self.assertRegex(log.read_text(), "with fence|step 10 of 10")
 
+    def test_the_api_docs_compile(self):
+        self.compile(never_called(released(rustdoc)), "rustdoc", "--emit=metadata")
+
     def test_the_example_projects_compile(self):
-        check_projects()
+        [metadata] = cargo(checkout(), "metadata", "--format-version=1", "--no-deps")
+        packages = {it["name"]: it for it in metadata["packages"]}
+        for name in "my-lock", "redlatch-example-fred", "redlatch-plugin":
+            with self.subTest(name):
+                check_project(packages[name], self.folder)
+
+    def compile(self, code, place, *flags):
+        folder = Path(tempfile.mkdtemp(dir=self.folder))
+        source = folder / (re.sub(r"\W", "_", place) + ".rs")
+        # The test's own server takes the place of the one on the default port.
+        ours = 'std::env::var("FIRST_NODE").unwrap().as_str()'
+        source.write_text(code.replace('"redis://localhost"', ours))
+        packages = ["redlatch", "redlatch-core"]
+        today().compile(source, f"--out-dir={folder}", *flags, packages=packages)
+        return source.with_suffix("")
 
     def start(self, program, code):
         servers = self.enterContext(start_servers(3))
         # A driver of its own takes the nodes as arguments.
         scheme = "redis://" if "redlatch_core::embed" in code else ""
         nodes = [f"{scheme}127.0.0.1:{it.port}" for it in servers if "redlatch_core" in code]
-        log = self.folder / program.name
+        log = program.with_suffix(".log")
         with log.open("w") as out:
             env = environment(servers) | {"FIRST_NODE": servers[0].url}
             process = subprocess.Popen([program, *nodes], env=env, stdout=out, stderr=out)
@@ -313,46 +310,20 @@ def interrupt(process, log, last_words):
     process.send_signal(signal.SIGINT)
 
 
-def build_all(programs):
-    """Builds them in one project, with the features of the other checks: the rest is cached."""
-    project = WORK / "examples"
-    shutil.rmtree(project, ignore_errors=True)
-    (project / "src/bin").mkdir(parents=True)
-    shutil.copy(ROOT / "Cargo.lock", project)
-    (project / "Cargo.toml").write_text(f"""
-        package = {{ name = "examples", edition = "2024" }}
-        profile.dev.debug = false
-        [workspace]
-        [dependencies]
-        redlatch = {{ path = "{ROOT}/crates/redlatch", default-features = false }}
-        redlatch-core = {{ path = "{ROOT}/crates/redlatch-core", features = ["alloc"] }}
-        getrandom = "0.4"
-        redis = {{ version = "1", default-features = false }}
-        rustix = {{ version = "1", features = ["time"] }}
-        tokio = {{ version = "1", features = {TOKIO_FEATURES} }}
-    """)
-    built = []
-    for number, (code, place) in enumerate(programs.items()):
-        name = re.sub(r"\W", "-", f"example-{number}-{place}")
-        # The test's own server takes the place of the one on the default port.
-        ours = code.replace('"redis://localhost"', 'std::env::var("FIRST_NODE").unwrap().as_str()')
-        (project / f"src/bin/{name}.rs").write_text(ours)
-        built.append((WORK / "target/debug" / name, code, place))
-    run("cargo", "build", "--quiet", "--target-dir", WORK / "target", cwd=project)
-    return built
-
-
-def check_projects():
-    """Checks the projects that users copy, in a workspace whose other crates are today's."""
-    projects = ["examples/cargo-test", "examples/fred", "examples/plugin"]
-    workspace = WORK / "projects"
-    for name in projects:
-        shutil.copytree(checkout() / name, workspace / name, dirs_exist_ok=True)
-        manifest = workspace / name / "Cargo.toml"
-        manifest.write_text(manifest.read_text().replace('"../../', f'"{ROOT}/'))
-
-    text = (ROOT / "Cargo.toml").read_text().replace('path = "', f'path = "{ROOT}/')
-    text = re.sub(r"(?s)members = \[.*?\]", f"members = {projects}", text)
-    (workspace / "Cargo.toml").write_text(text)
-    shutil.copy(ROOT / "Cargo.lock", workspace)
-    run("cargo", "check", "--all-targets", "--target-dir", WORK / "target", cwd=workspace)
+def check_project(package, folder):
+    """Checks each target of a project that users copy, with the dependencies that it has today."""
+    flags = ["--emit=metadata", f"--out-dir={folder}"]
+    # The other targets use the library.
+    for target in sorted(package["targets"], key=lambda it: it["kind"] != ["lib"]):
+        name = target["name"].replace("-", "_")
+        kind = "--test" if "test" in target["kind"] else f"--crate-type={target['crate_types'][0]}"
+        today().compile(
+            Path(target["src_path"]),
+            f"--crate-name={name}",
+            kind,
+            *flags,
+            packages=[package["name"]],
+            CARGO_BIN_EXE_adapter="adapter",
+        )
+        if target["kind"] == ["lib"]:
+            flags.append(f"--extern={name}={folder}/lib{name}.rmeta")

@@ -3,20 +3,20 @@
 import os
 import shutil
 import signal
+import statistics
 import subprocess
 import unittest
 from collections import Counter
 
 from last_release import (
     HERE,
+    IS_SAMPLE,
     NPM,
     REDLATCH,
-    ROOT,
     WORK,
     build_cli,
     build_package,
     build_worker,
-    checkout,
     environment,
 )
 from servers import start_servers, until
@@ -40,7 +40,8 @@ def judge(lines):
 
 
 def shell_worker(name, redlatch=REDLATCH):
-    work = f'echo "in {name} $REDLATCH_FENCE"; sleep 0.1; echo out {name} 0'
+    hold = 'if [ "$HOLD_MS" ]; then sleep 0.1; else read line; fi'
+    work = f'echo "in {name} $REDLATCH_FENCE"; {hold}; echo out {name} 0'
     flags = "-qs" if name.startswith("reader") else "-q"
     return [
         "sh",
@@ -64,65 +65,91 @@ def failures(servers):
 
 
 class Together(unittest.TestCase):
-    def compete(self, commands, hold_ms=5):
-        """Starts workers on five servers. Returns these, and a function that awaits more turns."""
-        servers = self.enterContext(start_servers(5))
-        log = WORK / "turns.log"
-        log.unlink(missing_ok=True)
-        env = environment(servers) | {"HOLD_MS": str(hold_ms)}
+    def setUp(self):
+        self.servers = self.enterContext(start_servers(5))
+        self.log = WORK / "turns.log"
+        self.log.write_text("")
+
+    def start(self, command, hold_ms=""):
+        """Starts a worker. Without `hold_ms`, it holds the lock until it reads a line."""
+        env = environment(self.servers) | {"HOLD_MS": str(hold_ms)}
+        with self.log.open("a") as out:
+            worker = subprocess.Popen(
+                command, env=env, stdin=subprocess.PIPE, stdout=out, bufsize=0, process_group=0
+            )
+        self.enterContext(worker)
+        self.addCleanup(os.killpg, worker.pid, signal.SIGKILL)
+        return worker
+
+    def compete(self, commands, hold_ms):
         for command in commands:
-            with log.open("a") as out:
-                worker = subprocess.Popen(command, env=env, stdout=out, process_group=0)
-            self.enterContext(worker)
-            self.addCleanup(os.killpg, worker.pid, signal.SIGKILL)
+            self.start(command, hold_ms)
+        until("each has had a turn", lambda: self.turns().keys() >= {it[-1] for it in commands})
 
-        def so_far():
-            return judge(log.read_text().split("\n")[:-1])
+    def lines(self):
+        return self.log.read_text().split("\n")[:-1]
 
-        def more(count, workers=0):
-            before = so_far()
-            until(f"{workers} have had a turn", lambda: len(so_far() - before) >= workers, 300)
-            until(f"{count} more turns", lambda: (so_far() - before).total() >= count, 300)
-            return so_far() - before
+    def turns(self):
+        return judge(self.lines())
 
-        until("each has had a turn", lambda: so_far().keys() >= {it[-1] for it in commands})
-        return servers, more
+    def more_turns(self, count, workers=0):
+        before = self.turns()
+        until(f"{workers} have had a turn", lambda: len(self.turns() - before) >= workers, 300)
+        until(f"{count} more turns", lambda: (self.turns() - before).total() >= count, 300)
+        return self.turns() - before
 
+    def has_waiters(self, count):
+        """Whether a majority of the servers has at least this many in its queue."""
+        lengths = [int(it.ask("ZCARD", "redlatch:queue:{turn}")[0]) for it in self.servers]
+        return statistics.median(lengths) >= count
+
+    @unittest.skipIf(IS_SAMPLE, "needs the Rust worker of the last release")
     def test_old_and_new_clients_take_turns_while_servers_hang_and_restart(self):
-        workers = [[build_worker(checkout()), "old"], [build_worker(ROOT), "new"]]
-        servers, more = self.compete(workers * 2)
-        turns = more(150)
-        for _ in failures(servers):
-            turns += more(40)
+        self.compete([[build_worker(is_released=True), "old"], [build_worker(), "new"]] * 2, 5)
+        turns = self.more_turns(150)
+        for _ in failures(self.servers):
+            turns += self.more_turns(40)
         print(dict(turns))
         fair_share = turns.total() / 2
         self.assertGreater(min(turns["old"], turns["new"]), fair_share / 2, turns)
 
     def test_node_rust_and_the_command_get_equal_turns(self):
-        workers = [node_worker(NPM, "node"), [build_worker(ROOT), "rust"], shell_worker("sh")]
-        _, more = self.compete(workers, hold_ms=100)
-        turns = more(int(os.environ.get("TURNS", 150)))
-        print(dict(turns))
-        # The command starts anew for each turn, which a busy machine can make it miss.
-        for name, share in ("node", 0.9), ("rust", 0.9), ("sh", 0.5):
-            self.assertGreater(turns[name], share * max(turns.values()))
+        commands = [node_worker(NPM, "node"), [build_worker(), "rust"], shell_worker("sh")]
+        workers = {it[-1]: self.start(it) for it in commands}
+        for turn in range(int(os.environ.get("TURNS", 150))):
+            until("a worker has the lock", lambda turn=turn: self.turns().total() > turn)
+            # The command starts anew for each turn, which takes longer on a busy machine.
+            until("both others wait", lambda: self.has_waiters(2))
+            _, holder, _ = self.lines()[-1].split()
+            workers[holder].stdin.write(b"\n")
 
-    def test_50_readers_and_7_writers_of_both_versions_all_get_turns_while_servers_fail(self):
+        turns = self.turns()
+        print(dict(turns))
+        for name in workers:
+            self.assertGreater(turns[name], 0.9 * max(turns.values()))
+
+    def test_readers_and_writers_of_both_versions_all_get_turns_while_servers_fail(self):
         readers = [f"reader{number}" for number in range(50)]
         commands = [
             node_worker(NPM, *readers[:8], "node"),
             node_worker(NPM, "connect", *readers[8:15]),
-            node_worker(build_package(), "connect-old", *readers[15:22]),
-            [build_worker(ROOT), *readers[22:34], "rust"],
-            [build_worker(checkout()), *readers[34:45], "old-rust"],
-            *map(shell_worker, [*readers[45:48], "sh"]),
-            *(shell_worker(name, build_cli()) for name in [*readers[48:], "old-sh"]),
+            [build_worker(), *readers[15:27], "rust"],
+            *map(shell_worker, [*readers[27:30], "sh"]),
+            *(shell_worker(name, build_cli()) for name in [*readers[30:32], "old-sh"]),
         ]
-        servers, more = self.compete(commands, hold_ms=100)
-        turns = sum((more(100, workers=57) for _ in failures(servers)), Counter())
-        print(dict(turns))
-        self.assertEqual(len(turns), 57)
+        count = 32 + 5
+        if not IS_SAMPLE:
+            commands.append(node_worker(build_package(), "connect-old", *readers[32:39]))
+            commands.append([build_worker(is_released=True), *readers[39:], "old-rust"])
+            count = 50 + 7
 
+        self.compete(commands, hold_ms=100)
+        turns = sum((self.more_turns(100, count) for _ in failures(self.servers)), Counter())
+        print(dict(turns))
+        self.assertEqual(len(turns), count)
+
+
+class Judge(unittest.TestCase):
     def test_the_judge_finds_two_holders_and_a_fence_that_falls(self):
         for log in (
             ["in a 1", "in b 2"],

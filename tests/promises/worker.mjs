@@ -1,4 +1,5 @@
 // As worker.rs, with the npm package. Workers whose names begin with `connect` have no ioredis.
+import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Redis } from "ioredis";
 import { Redlatch, ioredis } from "redlatch";
@@ -13,7 +14,7 @@ async function takeTurns(name) {
     for (;;) {
         await redlatch.using("turn", 5000, options, async (_, lock) => {
             console.log("in", name, lock.fence);
-            await sleep(Number(process.env.HOLD_MS));
+            await (process.env.HOLD_MS ? sleep(Number(process.env.HOLD_MS)) : once(process.stdin, "data"));
             console.log("out", name, 0);
         }).catch((error) => console.error(`${name}: ${error.message}`));
     }
