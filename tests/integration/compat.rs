@@ -231,7 +231,7 @@ async fn readers_and_writers_take_turns_with_the_documented_rights_on_every_serv
     });
     let user = format!("ACL SETUSER a on >PASSWORD resetchannels {}", rights.join(" "));
     for program in programs() {
-        let server = RedisServer::builder().program(&program).start();
+        let server = RedisServer::builder().program(&program).without_scripts().start();
         server.command(&user.split(' ').collect::<Vec<_>>());
         let redlatch = new_client([format!("redis://a:PASSWORD@{}", server.addr())]);
         let (write, read) = (options(), options().shared());
@@ -252,7 +252,8 @@ async fn the_documented_user_can_lock_on_every_server() {
     let mut lines = include_str!("../../docs/permissions.md").lines();
     let line = lines.find(|line| line.starts_with("ACL SETUSER")).expect("the line");
     for program in programs() {
-        let server = RedisServer::builder().program(&program).append_only().start();
+        let server =
+            RedisServer::builder().program(&program).without_scripts().append_only().start();
         server.command(&line.split(' ').collect::<Vec<_>>());
         new_client([server.url()]).load_scripts().await;
         let builder = client_builder().node(format!("redis://a:PASSWORD@{}", server.addr()));
@@ -315,7 +316,8 @@ async fn the_reason_for_which_a_server_grants_no_lock_is_named() {
             if reason == "NOREPLICAS" && program.to_string_lossy().contains("oldest") {
                 continue;
             }
-            let server = RedisServer::builder().program(&program).append_only().start();
+            let server =
+                RedisServer::builder().program(&program).without_scripts().append_only().start();
             server.command(&command.split(' ').collect::<Vec<_>>());
             let redlatch = configure(client_builder().node(server.url())).build().expect(kind);
             let problems = problems(&redlatch).await;
@@ -332,7 +334,7 @@ async fn the_reason_for_which_a_server_grants_no_lock_is_named() {
 #[ignore = "needs other versions of Redis, and Valkey"]
 async fn a_client_connects_again_when_its_server_is_demoted() {
     for program in programs() {
-        let server = RedisServer::builder().program(&program).start();
+        let server = RedisServer::builder().program(&program).without_scripts().start();
         let proxy = redlatch_tests::FaultProxy::start(&server);
         let redlatch = new_client([proxy.url()]);
         redlatch.using("job", options(), async |_| {}).await.expect("a lock");

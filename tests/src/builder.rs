@@ -40,6 +40,7 @@ pub struct RedisServerBuilder {
     default_user: DefaultUser,
     append_only: AppendOnly,
     cluster: ClusterMode,
+    has_scripts: bool,
     args: Vec<String>,
     /// The test's clock, if the test runs in virtual time.
     pub(crate) time: Option<Arc<VirtualTime>>,
@@ -87,6 +88,7 @@ impl Default for RedisServerBuilder {
             default_user: DefaultUser::On,
             append_only: AppendOnly::No,
             cluster: ClusterMode::Off,
+            has_scripts: true,
             args: Vec::new(),
             time: VirtualTime::current(),
         }
@@ -159,6 +161,14 @@ impl RedisServerBuilder {
         self
     }
 
+    /// Loads no scripts. By default the server starts with all of them, because the second round
+    /// trip after `NOSCRIPT` can outlast its call, and later commands can overtake it.
+    #[must_use]
+    pub fn without_scripts(mut self) -> Self {
+        self.has_scripts = false;
+        self
+    }
+
     /// Appends one argument to the command line, after the fixture's arguments.
     #[must_use]
     pub fn arg(mut self, arg: &str) -> Self {
@@ -183,7 +193,12 @@ impl RedisServerBuilder {
         let mut reason = String::new();
         for _ in 0..MAX_PORTS {
             match RedisServer::launch(self.clone()) {
-                Ok(server) => return server,
+                Ok(server) => {
+                    if self.has_scripts {
+                        server.load_scripts();
+                    }
+                    return server;
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     panic!("{error} `just setup` installs redis-server")
                 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 use redlatch::{Builder, Redlatch};
+use redlatch_core::internal::load::fixed_window;
 use tokio::runtime::Handle;
 
 use crate::PATIENCE;
@@ -34,6 +35,16 @@ pub fn client_builder() -> Builder {
             .ask_timeout(PATIENCE)
             .defaults(|options| options.node_timeout(PATIENCE)),
     }
+}
+
+/// Returns a builder for a client whose commands a test counts.
+///
+/// Admission control adapts to the latency, and so decides which calls share a batch. This client
+/// has a fixed window instead. It runs on the test's runtime, which must have one thread, so all
+/// calls of a `join_all` are ready together.
+pub fn counted_client_builder() -> Builder {
+    fixed_window::set(true);
+    client_builder().runtime(Handle::current())
 }
 
 /// Opens a redis-rs connection with long timeouts. The defaults are a second or less.

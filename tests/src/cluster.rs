@@ -14,8 +14,8 @@ use crate::wait::{PATIENCE, eventually};
 
 /// Independent [`RedisServer`]s; nothing to do with Redis Cluster.
 ///
-/// A client's call returns when a majority has replied, so a test that inspects a node right
-/// afterwards has a race. The async methods wait for all nodes, and panic after [`PATIENCE`].
+/// The async methods wait for a state of all nodes, and panic after [`PATIENCE`]. A test needs them
+/// if its client runs in another process or on the test's runtime, or releases in the background.
 #[derive(Debug)]
 pub struct Cluster {
     servers: Vec<RedisServer>,

@@ -10,6 +10,9 @@
 //! A test in which a ttl or a timeout has to expire runs [`in_virtual_time`]. Any other test uses
 //! timeouts that only a hang can reach.
 //!
+//! Before a fixture reads or breaks a node, it waits for the replies to the commands that clients
+//! in this process have sent there.
+//!
 //! A fixture never skips a test: without `redis-server` the test fails and says how to install it.
 //! A fixture panics on any failure, because the test cannot continue without the fixture. Every
 //! wait is bounded by [`PATIENCE`] or less.
@@ -20,6 +23,7 @@
 mod builder;
 mod client;
 mod cluster;
+mod in_flight;
 mod proxy;
 mod redis_cluster;
 mod sentinel;
@@ -29,7 +33,7 @@ mod virtual_time;
 mod wait;
 
 pub use builder::RedisServerBuilder;
-pub use client::{client_builder, connect, new_client, without_timeouts};
+pub use client::{client_builder, connect, counted_client_builder, new_client, without_timeouts};
 pub use cluster::Cluster;
 pub use proxy::{FaultProxy, Rule};
 pub use redis_cluster::redis_cluster;

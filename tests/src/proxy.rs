@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use redlatch_harness::live::proxy::{Command, Connections, Fate, Fault, Link, Match};
 
+use crate::in_flight::Routes;
 use crate::server::RedisServer;
 use crate::virtual_time::VirtualTime;
 
@@ -12,6 +13,8 @@ use crate::virtual_time::VirtualTime;
 #[derive(Debug)]
 pub struct FaultProxy {
     link: Arc<Link>,
+    /// The routes to the server. They include this proxy until its first fault.
+    routes: Routes,
 }
 
 impl FaultProxy {
@@ -27,7 +30,8 @@ impl FaultProxy {
             let link = Arc::downgrade(&link);
             time.wait_for(move || link.upgrade().iter().for_each(|it| it.ping().expect("it runs")));
         }
-        Self { link }
+        server.routes.add(link.addr());
+        Self { link, routes: server.routes.clone() }
     }
 
     /// Returns the `redis://` URL of the server's default user, through this proxy.
@@ -44,16 +48,19 @@ impl FaultProxy {
 
     /// Injects a fault. See [`Link::inject`].
     pub fn inject(&self, matcher: Match, fault: Fault) -> Rule {
+        self.prepare_fault();
         Rule(self.link.inject(matcher, fault))
     }
 
     /// Sets how new connections are handled. See [`Link::connections`].
     pub fn connections(&self, mode: Connections) {
+        self.prepare_fault();
         self.link.connections(mode).expect("the proxy obeys");
     }
 
     /// Resets all connections. See [`Link::reset_all`].
     pub fn reset_all(&self) {
+        self.routes.wait_for_replies();
         self.link.reset_all().expect("the proxy obeys");
     }
 
@@ -78,6 +85,7 @@ impl FaultProxy {
     /// If the log has overflowed since the last [`clear_log`](Self::clear_log).
     #[must_use]
     pub fn log(&self) -> Vec<Command> {
+        self.routes.wait_for_replies();
         let log = self.link.log();
         // An incomplete log could let a test pass by mistake.
         assert_eq!(log.missed, 0, "too many commands: call clear_log in between");
@@ -97,7 +105,14 @@ impl FaultProxy {
 
     /// Clears the command log.
     pub fn clear_log(&self) {
+        self.routes.wait_for_replies();
         self.link.clear_log();
+    }
+
+    /// Keeps a new fault from hitting the commands of earlier calls.
+    fn prepare_fault(&self) {
+        self.routes.wait_for_replies();
+        self.routes.remove(self.addr());
     }
 }
 

@@ -1,14 +1,16 @@
 //! One real `redis-server` process.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::builder::{Place, RedisServerBuilder, Tcp};
+use crate::in_flight::{Routes, is_responsive};
 use crate::tls::Certificates;
 use redis::{FromRedisValue, RedisResult, Value};
+use redlatch_core::wire::all_scripts;
 use redlatch_harness::live::process::Process;
 
 /// A running `redis-server` on 127.0.0.1 with its own data directory.
@@ -24,6 +26,7 @@ use redlatch_harness::live::process::Process;
 pub struct RedisServer {
     config: RedisServerBuilder,
     process: Arc<Mutex<Process>>,
+    pub(crate) routes: Routes,
     // Dropped last, so that the process exits before its directory is removed.
     place: Place,
 }
@@ -163,6 +166,7 @@ impl RedisServer {
     ///
     /// If the server is not running.
     pub fn pause(&self) {
+        self.routes.wait_for_replies();
         self.process().pause().expect("the server runs");
     }
 
@@ -179,16 +183,17 @@ impl RedisServer {
     ///
     /// Connections to its port are refused from then on. A second call does nothing.
     pub fn kill(&self) {
+        self.routes.wait_for_replies();
         self.process().kill();
     }
 
     /// Starts the server again on the same ports, with the same arguments and directory.
     ///
     /// A server that is still running is killed first. Without
-    /// [`append_only`](RedisServerBuilder::append_only) the data is lost.
+    /// [`append_only`](RedisServerBuilder::append_only) the data is lost. The scripts always are.
     pub fn restart(&self) {
+        self.kill();
         let mut process = self.process();
-        process.kill();
         *process = self.config.spawn(&self.place).unwrap_or_else(|error| panic!("{error}"));
     }
 
@@ -213,7 +218,15 @@ impl RedisServer {
     ///
     /// The server's error reply, or the reason why it did not reply within 15 s.
     pub fn try_query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
+        self.routes.wait_for_replies();
         self.place.query(args)
+    }
+
+    /// Loads all scripts of Redlatch.
+    pub fn load_scripts(&self) {
+        for script in all_scripts() {
+            self.command(&["SCRIPT", "LOAD", script.text]);
+        }
     }
 
     /// Returns the holder of `resource` on this node.
@@ -245,34 +258,40 @@ impl RedisServer {
         let process = Arc::new(Mutex::new(config.spawn(&place)?));
         if let Some(time) = &config.time {
             let (process, socket) = (Arc::downgrade(&process), place.socket());
+            let mut connection = None;
             time.wait_for(move || {
                 if process.upgrade().is_some_and(|process| is_responsive(&process)) {
-                    // Ignore errors: a server that refused or closed the connection has also had
+                    // Ignore errors: a server that refused or closed a new connection has also had
                     // time to run.
-                    drop(ping(&socket));
+                    let reconnect = || ping(UnixStream::connect(&socket).ok()?);
+                    connection = connection.take().and_then(ping).or_else(reconnect);
                 }
             });
         }
-        Ok(Self { config, process, place })
+
+        let routes = Routes::new(&process);
+        routes.add(place.port.addr());
+        routes.add(place.tls_port.addr());
+        Ok(Self { config, process, routes, place })
     }
 }
 
 impl Drop for RedisServer {
     fn drop(&mut self) {
-        self.kill();
+        self.process().kill();
     }
 }
 
-fn is_responsive(process: &Mutex<Process>) -> bool {
-    process.lock().is_ok_and(|mut process| process.is_running() && !process.is_paused())
-}
-
-/// Waits until the server has handled everything that it received earlier.
-fn ping(socket: &Path) -> io::Result<()> {
-    let mut stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(crate::PATIENCE))?;
-    stream.write_all(b"PING\r\n")?;
-    stream.read_exact(&mut [0])
+/// Waits until the server has handled everything that it received earlier. Returns the connection
+/// unless it is broken.
+fn ping(mut connection: UnixStream) -> Option<UnixStream> {
+    connection.set_read_timeout(Some(crate::PATIENCE)).ok()?;
+    // Redis may run the first `PING` ahead of other commands in the same pass of its event loop.
+    for _ in 0..2 {
+        connection.write_all(b"PING\r\n").ok()?;
+        BufReader::new(&connection).skip_until(b'\n').ok().filter(|length| *length > 0)?;
+    }
+    Some(connection)
 }
 
 fn text(bytes: Vec<u8>) -> String {

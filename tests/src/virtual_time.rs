@@ -69,7 +69,7 @@ pub(crate) struct VirtualTime {
     wall: Duration,
     folder: TempDir,
     /// Barriers that each return when one server or proxy has handled its pending work.
-    turns: Mutex<Vec<Box<dyn Fn() + Send>>>,
+    turns: Mutex<Vec<Box<dyn FnMut() + Send>>>,
     timers: AtomicU64,
 }
 
@@ -80,7 +80,7 @@ impl VirtualTime {
     }
 
     /// Registers `turn` as a barrier that each tick waits for.
-    pub(crate) fn wait_for(&self, turn: impl Fn() + Send + 'static) {
+    pub(crate) fn wait_for(&self, turn: impl FnMut() + Send + 'static) {
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(turn));
     }
 
@@ -107,10 +107,11 @@ impl VirtualTime {
             // A paused runtime advances to its next timer, so this sleep limits each step.
             sleep(TICK).await;
             self.set_servers(self.wall());
-            let turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
             // Reverse order for requests, then forward for replies: proxies register after their
             // servers.
-            turns.iter().rev().chain(turns.iter()).for_each(|turn| turn());
+            turns.iter_mut().rev().for_each(|turn| turn());
+            turns.iter_mut().for_each(|turn| turn());
         }
     }
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The time between two checks of a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Waits until `condition` holds, for at most [`PATIENCE`].
 ///

@@ -65,6 +65,15 @@ pub fn enter<T>(environment: Arc<dyn Environment>, f: impl FnOnce() -> T) -> T {
     f()
 }
 
+/// Is called with a node's address and the client's runtime when a lock has a command for that node.
+/// The client drops the result when the command has completed.
+#[cfg(feature = "clock-faults")]
+pub type CommandWatcher = fn(String, &tokio::runtime::Handle) -> Box<dyn Send + Sync>;
+
+/// Lets a test's fixtures see which commands of this process are in flight.
+#[cfg(feature = "clock-faults")]
+pub static COMMAND_WATCHER: OnceLock<CommandWatcher> = OnceLock::new();
+
 thread_local! {
     static ENTERED: RefCell<Option<Arc<dyn Environment>>> = const { RefCell::new(None) };
 }
@@ -98,7 +107,7 @@ fn of_thread() -> &'static dyn Environment {
 /// Reads a monotonic clock that counts the time in which the machine was suspended, so that a lock
 /// is lost when a laptop wakes up.
 ///
-/// Rust 1.95 does not promise that for `std::time::Instant` (see its documentation). On Linux,
+/// Rust does not promise that for `std::time::Instant` (see its documentation). On Linux,
 /// `CLOCK_MONOTONIC` stops during a suspend, and `CLOCK_BOOTTIME` does not: see `clock_gettime(2)`.
 #[cfg(unix)]
 pub(crate) fn machine() -> Instant {

@@ -6,6 +6,7 @@ use std::future::ready;
 use std::io;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::Response;
@@ -105,6 +106,7 @@ async fn prometheus_answers_all_that_the_dashboard_asks() {
             loop {
                 let guard = redlatch.acquire(unique_resource("scraped"), endless()).await;
                 drop(guard.expect("three nodes").release().await);
+                tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
     });

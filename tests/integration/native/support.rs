@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use redlatch::{Builder, Error, Guard, InvalidInput, LockState, Options, Redlatch};
 use redlatch_core::Token;
-use redlatch_core::wire::{Script, all_scripts};
+use redlatch_core::wire::Script;
 use redlatch_tests::{
     Cluster, Command, Connections, Fault, FaultProxy, Match, Owner, PATIENCE, RedisServer, Rule,
     Then, client_builder, eventually,
@@ -181,18 +181,6 @@ pub(crate) fn hex(token: Token) -> String {
 
 // Servers.
 
-pub(crate) fn load_scripts(server: &RedisServer) {
-    for script in all_scripts() {
-        server.command(&["SCRIPT", "LOAD", script.text]);
-    }
-}
-
-pub(crate) fn server_with_scripts() -> RedisServer {
-    let server = RedisServer::start();
-    load_scripts(&server);
-    server
-}
-
 /// Locks `resource` on one node, as another client would.
 pub(crate) fn take(server: &RedisServer, resource: &str) {
     server.command(&["SET", resource, STRANGER, "PX", "600000"]);
@@ -256,8 +244,7 @@ pub(crate) fn total_connections(server: &RedisServer) -> u64 {
 
 // Proxies.
 
-/// Servers that each have a proxy in front, and preloaded scripts so that an acquire is one
-/// command.
+/// Servers that each have a proxy in front.
 pub(crate) struct Nodes {
     pub(crate) servers: Cluster,
     pub(crate) proxies: Vec<FaultProxy>,
@@ -266,9 +253,6 @@ pub(crate) struct Nodes {
 impl Nodes {
     pub(crate) fn start(count: usize) -> Self {
         let servers = Cluster::start(count);
-        for server in &servers {
-            load_scripts(server);
-        }
         let proxies = servers.iter().map(FaultProxy::start).collect();
         Self { servers, proxies }
     }

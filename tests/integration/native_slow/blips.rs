@@ -19,7 +19,7 @@ use redlatch_tests::{
 };
 use tokio::time::sleep;
 
-use crate::support::{FOREVER, PASSWORD, connections, count, load_scripts, ms, ready, runs};
+use crate::support::{FOREVER, PASSWORD, connections, count, ms, ready, runs};
 
 /// The duration of a transient failure, slightly shorter than the node timeout.
 const BLIP: Duration = ms(450);
@@ -221,7 +221,6 @@ fn a_repeated_release_reports_a_loss_unless_an_earlier_one_may_have_run() {
 fn a_call_that_does_not_wait_gets_a_free_lock_on_a_closed_or_dead_connection() {
     in_virtual_time(async {
         let server = RedisServer::builder().password(PASSWORD).start();
-        load_scripts(&server);
         let proxy = FaultProxy::start(&server);
         let slowly = |_: &str| async {
             sleep(ms(700)).await;
@@ -314,7 +313,6 @@ impl Scene {
         let args = "--enable-debug-command yes --rdbcompression no \
                     --loading-process-events-interval-bytes 1024";
         let server = RedisServer::builder().args(&Vec::from_iter(args.split(' '))).start();
-        load_scripts(&server);
         Self { proxy: FaultProxy::start(&server), server }
     }
 

@@ -4,14 +4,14 @@ use futures_util::future::join_all;
 use redlatch::Resources;
 use redlatch_tests::{RedisServer, client_builder, eventually, in_virtual_time, new_client};
 
-use crate::support::{FOREVER, endless, ends, server_with_scripts};
+use crate::support::{FOREVER, endless, ends};
 
 /// More commands than fit into a socket's buffer.
 const MANY: usize = 20_000;
 
 #[tokio::test]
 async fn each_lock_of_a_burst_is_granted_and_released_with_one_command_even_without_batches() {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     let redlatch = client_builder()
         .node(server.url())
         .accept_other_nodes()

@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 
 use crate::support::{
     CHILD, FOREVER, IMPATIENT, Nodes, STRANGER, answered, assert_granted, connected, connections,
-    contended, count, endless, ends, impatient, is_run, is_token, load_scripts, ms, new_runtime,
-    no_quorum, places, ready, run_in_child, runs, settled, struck, take, turn_of, wait,
+    contended, count, endless, ends, impatient, is_run, is_token, ms, new_runtime, no_quorum,
+    places, ready, run_in_child, runs, settled, struck, take, turn_of, wait,
 };
 
 /// Returns the keys whose names begin with `resource`, which excludes fence keys.
@@ -451,7 +451,7 @@ async fn a_release_whose_script_is_sent_after_the_last_one_leaves_no_place() {
     let options = endless().retry_delay(FOREVER, FOREVER).wait(10 * FOREVER);
     let refused = async {
         missing.wait_answered(1).await;
-        load_scripts(server);
+        server.load_scripts();
     };
     drop_when(redlatch.acquire(&resource, options), refused).await;
     last.wait_answered(1).await;

@@ -169,6 +169,7 @@ async fn on_newer_servers_the_plain_dialect_runs_no_script() {
 #[tokio::test]
 async fn on_the_usual_server_the_plain_dialect_compares_by_scripts() {
     let cluster = Kind::Usual.cluster();
+    cluster.command(&["SCRIPT", "FLUSH"]);
     let version = cluster[0].query::<String>(&["INFO", "server"]);
     let redlatch = builder(&cluster).plain().accept_other_nodes().build().expect("a client");
     let guard = cluster.granted(redlatch.acquire("job", options())).await;

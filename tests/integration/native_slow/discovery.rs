@@ -229,6 +229,7 @@ async fn problems(redlatch: &Redlatch) -> Vec<&'static str> {
 async fn scripts_are_loaded_into_the_replicas_behind_sentinels_and_other_replicas_are_named() {
     let watched = Watched::start().await;
     let [primary, replica] = &watched.servers[..] else { panic!("there are two") };
+    replica.command(&["SCRIPT", "FLUSH"]);
     let named = format!("its replica {}", replica.addr());
 
     for (url, left_out, is_loaded) in [(primary.url(), vec![named], 0), (watched.url(), vec![], 1)]

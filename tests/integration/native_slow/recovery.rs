@@ -3,11 +3,11 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use redlatch_tests::client_builder;
+use redlatch_tests::{RedisServer, client_builder};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use crate::support::{FOREVER, assert_granted, calls_of, endless, ready, server_with_scripts};
+use crate::support::{FOREVER, assert_granted, calls_of, endless, ready};
 
 /// The maximum number of in-flight commands for one node.
 const FULL_SOCKET: usize = 16_384;
@@ -16,7 +16,7 @@ const FULL_SOCKET: usize = 16_384;
 /// engine's loop busy. The client runs on this thread, and stalls while the thread blocks.
 #[tokio::test]
 async fn a_client_reads_its_answers_while_a_full_socket_refuses_commands() {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     let builder = client_builder().node(server.url()).runtime(Handle::current());
     let redlatch = ready(builder.accept_other_nodes()).await;
     let scripts_before = calls_of(&server, "evalsha");

@@ -37,7 +37,7 @@ struct Node {
 
 impl Node {
     fn start() -> Self {
-        Self::on(RedisServer::start())
+        Self::on(RedisServer::builder().without_scripts().start())
     }
 
     fn on(server: RedisServer) -> Self {

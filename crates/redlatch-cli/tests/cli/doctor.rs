@@ -308,7 +308,8 @@ fn scripts_that_are_forbidden_are_found() {
     ];
     for (denied, found) in cases {
         let rules = [&["~*", "+@all"], denied].concat();
-        let server = RedisServer::builder().args(SAFE).user("locker", "s3same", &rules).start();
+        let server = RedisServer::builder().args(SAFE).user("locker", "s3same", &rules);
+        let server = server.without_scripts().start();
         let ended = assert_found(&server, &server.url_as("locker"), &[], found);
         assert_eq!(ended.stdout.contains("NOPERM"), !found.is_empty(), "{ended:?}");
     }

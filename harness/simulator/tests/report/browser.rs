@@ -3,7 +3,7 @@
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{self, Command};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use redlatch_simulator::report::{Case, timeline_html};
@@ -21,7 +21,7 @@ const ON_A_MAC: [&str; 2] = [
     "/Applications/Google Chrome.app/Contents/MacOS/Google Chrome",
 ];
 
-/// Numbers the pages, so that concurrent tests do not overwrite each other's pages.
+/// Numbers the pages, so that the tests of one process do not overwrite each other's.
 static PAGES: AtomicU32 = AtomicU32::new(0);
 
 fn chromium() -> PathBuf {
@@ -48,7 +48,7 @@ fn browser(tries: &[(&str, Case)]) {
     command.arg(SCRIPT).arg(chromium()).arg(modules);
     for (check, case) in tries {
         let number = PAGES.fetch_add(1, Ordering::Relaxed);
-        let page = folder(&format!("browser_{number}")).join("timeline.html");
+        let page = folder(&format!("browser_{}_{number}", process::id())).join("timeline.html");
         fs::write(&page, timeline_html(case)).expect("it can be written");
         command.arg(check).arg(&page);
     }

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use redlatch::{Redlatch, blocking};
-use redlatch_tests::{PATIENCE, client_builder, unique_resource};
+use redlatch_tests::{PATIENCE, RedisServer, client_builder, unique_resource};
 
-use crate::support::{block_on, endless, ready, server_with_scripts};
+use crate::support::{block_on, endless, ready};
 
 const NEIGHBOURS: usize = 12;
 /// Each of the three calls of `use_lock` may yield, and then waits for its result.
@@ -116,7 +116,7 @@ async fn culprit(
 
 /// `can_block` says whether the executor has another thread for the culprit's neighbours.
 fn assert_nobody_is_held_up(spawn: Spawn<'_>, can_block: bool) {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     let redlatch = block_on(ready(client_builder().node(server.url())));
     let (client, outside) = (redlatch.clone(), blocking::Redlatch::from(redlatch.clone()));
     let neighbours = Neighbours::start(spawn, move || use_lock(client.clone()).boxed());

@@ -8,18 +8,16 @@ use futures_util::future::join_all;
 use redlatch::{Builder, Error, Guard, Redlatch};
 use redlatch_core::internal::wire::{BATCH, RELEASE};
 use redlatch_core::wire::all_scripts;
-use redlatch_tests::{Fault, FaultProxy, Match, RedisServer, Then, client_builder, eventually};
-use tokio::runtime::Handle;
-
-use crate::support::{
-    FOREVER, endless, ends, is_run, load_scripts, ready, runs, server_with_scripts, take,
+use redlatch_tests::{
+    Fault, FaultProxy, Match, RedisServer, Then, counted_client_builder, eventually,
 };
+
+use crate::support::{FOREVER, endless, ends, is_run, ready, runs, take};
 
 const LOCKS: usize = 200;
 
-/// Creates a client on the test's runtime, so that all calls of a `join_all` are ready together.
 async fn client(builder: Builder, url: String) -> Redlatch {
-    ready(builder.node(url).accept_other_nodes().runtime(Handle::current())).await
+    ready(builder.node(url).accept_other_nodes()).await
 }
 
 /// Creates a client and waits until it sends batches.
@@ -66,8 +64,8 @@ fn scripts_run(server: &RedisServer) -> usize {
 
 #[tokio::test]
 async fn many_locks_take_few_scripts_and_each_has_its_own_fence() {
-    for builder in [client_builder(), client_builder().restart_guard(FOREVER)] {
-        let server = server_with_scripts();
+    for builder in [counted_client_builder(), counted_client_builder().restart_guard(FOREVER)] {
+        let server = RedisServer::start();
         let redlatch = client(builder, server.url()).await;
         redlatch.declare_fresh().await;
         until_batches(&redlatch, &server).await;
@@ -85,12 +83,12 @@ async fn many_locks_take_few_scripts_and_each_has_its_own_fence() {
 
 #[tokio::test]
 async fn an_unusual_key_does_not_fail_its_neighbours() {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     take(&server, "job:10");
     server.command(&["HSET", "job:11", "a", "b"]);
     server.command(&["SET", "redlatch:fence:{job:12}", "no number"]);
     server.command(&["SET", "redlatch:fence:{job:13}", "8000000000000000"]);
-    let results = acquire_all(&batching_client(client_builder(), &server).await).await;
+    let results = acquire_all(&batching_client(counted_client_builder(), &server).await).await;
     let failed: Vec<_> = (0..LOCKS).filter(|number| results[*number].is_err()).collect();
     assert_eq!(failed, [10, 11, 12]);
     assert!(results[10].as_ref().is_err_and(Error::is_contended));
@@ -99,8 +97,8 @@ async fn an_unusual_key_does_not_fail_its_neighbours() {
 
 #[tokio::test]
 async fn a_batch_rejects_taken_locks_without_a_second_round_trip() {
-    let server = server_with_scripts();
-    let redlatch = batching_client(client_builder(), &server).await;
+    let server = RedisServer::start();
+    let redlatch = batching_client(counted_client_builder(), &server).await;
     let _held = acquire_all(&redlatch).await;
     server.command(&["CONFIG", "RESETSTAT"]);
     for result in acquire_all(&redlatch).await {
@@ -111,8 +109,8 @@ async fn a_batch_rejects_taken_locks_without_a_second_round_trip() {
 
 #[tokio::test]
 async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
-    let server = server_with_scripts();
-    let redlatch = client(client_builder().restart_guard(FOREVER), server.url()).await;
+    let server = RedisServer::start();
+    let redlatch = client(counted_client_builder().restart_guard(FOREVER), server.url()).await;
     redlatch.declare_fresh().await;
     until_batches(&redlatch, &server).await;
     server.command(&["FLUSHALL"]);
@@ -121,8 +119,8 @@ async fn a_node_in_quarantine_grants_nothing_in_a_batch() {
 
 #[tokio::test]
 async fn a_release_in_a_batch_hands_the_lock_to_its_waiter() {
-    let server = server_with_scripts();
-    let redlatch = batching_client(client_builder(), &server).await;
+    let server = RedisServer::start();
+    let redlatch = batching_client(counted_client_builder(), &server).await;
     let guards = acquire_all(&redlatch).await;
     let release = async {
         let is_queued = async || server.query::<usize>(&["ZCARD", "redlatch:queue:{job:50}"]) > 0;
@@ -137,22 +135,22 @@ async fn a_release_in_a_batch_hands_the_lock_to_its_waiter() {
 
 #[tokio::test]
 async fn a_batch_with_one_forbidden_key_is_sent_again_lock_by_lock() {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     let keys = ["~redlatch:*", "~nobody*", "~job:?", "~job:[^1]?", "~job:???*", "~job:1[^5]"];
     server.command(&[&["ACL", "SETUSER", "default", "resetkeys"], &keys[..]].concat());
-    let results = acquire_all(&batching_client(client_builder(), &server).await).await;
+    let results = acquire_all(&batching_client(counted_client_builder(), &server).await).await;
     assert_eq!((0..LOCKS).filter(|number| results[*number].is_err()).collect::<Vec<_>>(), [15]);
 }
 
 #[tokio::test]
 async fn a_server_without_the_script_gets_it_and_a_user_who_may_not_send_it_works_without() {
     for may_send in [true, false] {
-        let server = RedisServer::start();
+        let server = RedisServer::builder().without_scripts().start();
         for script in all_scripts().filter(|script| *script != BATCH) {
             server.command(&["SCRIPT", "LOAD", script.text]);
         }
         server.command(&["ACL", "SETUSER", "default", if may_send { "+eval" } else { "-eval" }]);
-        let redlatch = client(client_builder(), server.url()).await;
+        let redlatch = client(counted_client_builder(), server.url()).await;
         use_all(&redlatch).await;
         if may_send {
             until_batches(&redlatch, &server).await;
@@ -165,8 +163,8 @@ async fn a_server_without_the_script_gets_it_and_a_user_who_may_not_send_it_work
 
 #[tokio::test]
 async fn a_burst_does_not_send_the_text_of_a_missing_script_with_each_command() {
-    let server = RedisServer::start();
-    use_all(&client(client_builder(), server.url()).await).await;
+    let server = RedisServer::builder().without_scripts().start();
+    use_all(&client(counted_client_builder(), server.url()).await).await;
 
     let stats: String = server.query(&["INFO", "commandstats"]);
     let (_, calls) = stats.split_once("cmdstat_eval:calls=").expect("a text was sent");
@@ -176,25 +174,25 @@ async fn a_burst_does_not_send_the_text_of_a_missing_script_with_each_command() 
 
 #[tokio::test]
 async fn a_user_who_may_not_send_scripts_gets_batches_whenever_the_script_is_loaded_again() {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     server.command(&["ACL", "SETUSER", "default", "-eval"]);
-    let redlatch = client(client_builder(), server.url()).await;
+    let redlatch = client(counted_client_builder(), server.url()).await;
     for _ in 0..2 {
         server.command(&["SCRIPT", "FLUSH"]);
         for script in all_scripts().filter(|script| *script != BATCH) {
             server.command(&["SCRIPT", "LOAD", script.text]);
         }
         use_all(&redlatch).await;
-        load_scripts(&server);
+        server.load_scripts();
         until_batches(&redlatch, &server).await;
     }
 }
 
 #[tokio::test]
 async fn a_batch_whose_answer_is_lost_is_repeated() {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     let proxy = FaultProxy::start(&server);
-    let redlatch = client(client_builder(), proxy.url()).await;
+    let redlatch = client(counted_client_builder(), proxy.url()).await;
     until_batches(&redlatch, &server).await;
     let rule = proxy.inject(runs(BATCH).nth(1), Fault::DropReply(Then::Reset));
     use_all(&redlatch).await;
@@ -203,16 +201,16 @@ async fn a_batch_whose_answer_is_lost_is_repeated() {
 
 #[tokio::test]
 async fn a_single_caller_and_a_server_that_may_be_a_proxy_get_no_batch() {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     let proxy = FaultProxy::start(&server);
     let rule = proxy.inject(Match::any().when(|it| is_run(it, BATCH)), Fault::Duplicate);
-    let redlatch = client(client_builder(), proxy.url()).await;
+    let redlatch = client(counted_client_builder(), proxy.url()).await;
     for _ in 0..LOCKS {
         redlatch.using("job", endless(), async |_| {}).await.expect("it is free");
     }
-    use_all(&client(client_builder().without_batches(), proxy.url()).await).await;
+    use_all(&client(counted_client_builder().without_batches(), proxy.url()).await).await;
     server.command(&["ACL", "SETUSER", "default", "-info"]);
-    use_all(&client(client_builder(), proxy.url()).await).await;
+    use_all(&client(counted_client_builder(), proxy.url()).await).await;
     assert_eq!(rule.struck(), 0);
 }
 
@@ -256,9 +254,10 @@ async fn behind_a_proxy_that_shards_and_passes_info_on_each_lock_is_on_its_own_s
     let names: [fn(usize) -> String; 2] =
         [|it| format!("job:{it}"), |it| format!("{{job:{it}}}:a")];
     for (name, has_scripts) in names.into_iter().zip([true, false]) {
-        let servers = [RedisServer::start(), RedisServer::start()];
-        servers.iter().filter(|_| has_scripts).for_each(load_scripts);
-        let redlatch = client(client_builder(), start_sharding_proxy(&servers, shard_of)).await;
+        let servers = [(); 2].map(|()| RedisServer::builder().without_scripts().start());
+        servers.iter().filter(|_| has_scripts).for_each(RedisServer::load_scripts);
+        let redlatch =
+            client(counted_client_builder(), start_sharding_proxy(&servers, shard_of)).await;
         for _ in 0..6 {
             let acquire = |number| redlatch.try_acquire(name(number), endless());
             let guards = ends(join_all((0..50).map(acquire))).await;
@@ -276,9 +275,9 @@ async fn behind_a_proxy_that_shards_and_passes_info_on_each_lock_is_on_its_own_s
 #[tokio::test]
 async fn behind_a_proxy_that_routes_by_prefix_each_lock_is_on_its_own_server() {
     let route_of = |key: &[u8]| usize::from(key.starts_with(b"app:lock:user:"));
-    let servers = [server_with_scripts(), server_with_scripts()];
+    let servers = [RedisServer::start(), RedisServer::start()];
     let proxy = start_sharding_proxy(&servers, route_of);
-    let redlatch = client(client_builder().key_prefix("app:lock:"), proxy).await;
+    let redlatch = client(counted_client_builder().key_prefix("app:lock:"), proxy).await;
     until_batches(&redlatch, &servers[0]).await;
 
     // The routes alternate. Every tenth name has a route of its own, and is sent alone.
@@ -305,10 +304,10 @@ async fn behind_a_proxy_that_routes_by_prefix_each_lock_is_on_its_own_server() {
 
 #[tokio::test]
 async fn a_waiter_that_gives_up_before_its_place_is_confirmed_leaves_the_queue() {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     take(&server, "job");
     let proxy = FaultProxy::start(&server);
-    let redlatch = client(client_builder(), proxy.url()).await;
+    let redlatch = client(counted_client_builder(), proxy.url()).await;
     let joins = Match::any().when(|it| is_run(it, RELEASE) && it.arg(6).contains('/'));
     let rule = proxy.inject(joins.nth(1), Fault::HoldReply);
     tokio::select! {

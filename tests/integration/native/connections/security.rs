@@ -14,7 +14,7 @@ use redlatch_tests::{
 
 use crate::support::{
     CHILD, FOREVER, PASSWORD, as_locker, assert_notified, block_on, endless, ends, grant,
-    load_scripts, no_quorum, options, run_in_child, turn_of, wait,
+    no_quorum, options, run_in_child, turn_of, wait,
 };
 
 /// Runs every operation that needs a different ACL permission.
@@ -104,7 +104,7 @@ async fn assert_minimal(rights: &[&str], configure: impl Fn(Builder) -> Builder)
     let attempt = async |rights: &[&str]| {
         // Each attempt gets a new server, because the previous client still repeats its releases,
         // which remove waiters.
-        let server = RedisServer::start();
+        let server = RedisServer::builder().without_scripts().start();
         // A stale waiter, which the release has to remove.
         server.command(&["ZADD", "redlatch:queue:{job:1}", "1", &"0123456789abcdef".repeat(2)]);
         grant(&server, rights);
@@ -208,7 +208,7 @@ async fn a_right_that_is_missing_is_named() {
 /// Retrying would not help.
 #[tokio::test]
 async fn an_acquire_ends_at_once_when_access_is_denied() {
-    let server = RedisServer::start();
+    let server = RedisServer::builder().without_scripts().start();
     let stranger = client_builder().node(format!("redis://locker:wrong@{}", server.addr()));
     let cases: [(_, &[&str], _); 3] = [
         (stranger, &[], "WRONGPASS"),
@@ -417,7 +417,7 @@ async fn a_script_that_a_node_lacks_is_named_until_it_is_loaded() {
     use redlatch_core::internal::wire::{MARK, RELEASE};
     use redlatch_core::wire::all_scripts;
 
-    let server = RedisServer::start();
+    let server = RedisServer::builder().without_scripts().start();
     for script in all_scripts().filter(|script| ![RELEASE, MARK].contains(script)) {
         server.command(&["SCRIPT", "LOAD", script.text]);
     }
@@ -440,7 +440,7 @@ async fn a_script_that_a_node_lacks_is_named_until_it_is_loaded() {
     assert_eq!(problem, Problem::MissingScripts { scripts: vec!["release", "mark"] });
     assert!(problem.hint().contains("load-scripts"));
 
-    load_scripts(&server);
+    server.load_scripts();
     assert_eq!(missing().await, None);
     round_trip(&redlatch, "job:2").await.expect("a lock");
 }

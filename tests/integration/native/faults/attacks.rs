@@ -30,7 +30,7 @@ const RIGHTS: &str = "~a:* ~redlatch:fence:{a:*} ~redlatch:queue:{a:*} +evalsha 
 
 /// Starts a server with the users `a` and `b`, each with permissions for only its own locks.
 fn shared_server() -> RedisServer {
-    let server = RedisServer::start();
+    let server = RedisServer::builder().without_scripts().start();
     for user in ["a", "b"] {
         let password = format!(">{PASSWORD}");
         let rights = RIGHTS.replace("a:", &format!("{user}:"));

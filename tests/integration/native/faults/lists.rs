@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::join_all;
 use redlatch::{Builder, Error, InvalidInput, Problem};
 use redlatch_core::internal::wire::{ACQUIRE, LISTS};
-use redlatch_core::wire::all_scripts;
 use redlatch_tests::{
     Cluster, Fault, FaultProxy, PATIENCE, RedisServer, Then, client_builder, eventually,
     in_virtual_time,
@@ -132,10 +131,6 @@ fn one_server_that_is_listed_twice_is_refused() {
             for server in &cluster {
                 let head = ["ACL", "SETUSER", user, "on", ">password", "~*", "+@all"];
                 server.command(&head.into_iter().chain(rights.split(' ')).collect::<Vec<_>>());
-                server.command(&["SCRIPT", "FLUSH"]);
-                for script in all_scripts() {
-                    server.command(&["SCRIPT", "LOAD", script.text]);
-                }
             }
             let twin = FaultProxy::start(&cluster[0]);
             let client = |addresses: &[std::net::SocketAddr]| {

@@ -18,8 +18,7 @@ use tokio::time::Instant;
 
 use crate::support::{
     FOREVER, Nodes, STRANGER, answered, builder, connected, contended, count, endless, ends,
-    impatient, is_run, ms, no_quorum, runs, server_with_scripts, settled, start, struck, take,
-    turn_of, wait,
+    impatient, is_run, ms, no_quorum, runs, settled, start, struck, take, turn_of, wait,
 };
 
 /// Acquires, extends and releases a lock. Each step must succeed.
@@ -667,7 +666,7 @@ impl FailingNode {
     /// R4, R5: checks that this node and a healthy node form no quorum. The error must name this
     /// node and quote its reply without token or password, and the healthy node must keep no key.
     async fn assert_unknown(&self) -> (Redlatch, FaultProxy, RedisServer) {
-        let well = server_with_scripts();
+        let well = RedisServer::start();
         let proxy = FaultProxy::start(&well);
         // Stay anonymous, because a server may reject the client's name with a different error.
         let builder = client_builder().anonymous().node(proxy.url()).node(&self.url);
@@ -745,7 +744,9 @@ async fn a_server_without_scripts_does_not_make_the_error_show_the_token() {
     let renamed = ["--rename-command", "EVALSHA", "", "--rename-command", "EVAL", ""];
     FailingNode::start("unknown command", |builder| builder.args(&renamed)).assert_unknown().await;
     let renamed = ["--rename-command", "EVAL", ""];
-    FailingNode::start("unknown command", |builder| builder.args(&renamed)).assert_unknown().await;
+    FailingNode::start("unknown command", |builder| builder.args(&renamed).without_scripts())
+        .assert_unknown()
+        .await;
 }
 
 #[tokio::test]

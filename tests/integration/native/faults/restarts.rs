@@ -5,8 +5,8 @@ use redlatch::{Error, Loss};
 use redlatch_tests::{Owner, eventually};
 
 use crate::support::{
-    FOREVER, HOUR, assert_granted, builder, calls_of, client, contended, ends, load_scripts,
-    options, patient, ready, start, take,
+    FOREVER, HOUR, assert_granted, builder, calls_of, client, contended, ends, options, patient,
+    ready, start, take,
 };
 
 #[tokio::test]
@@ -51,7 +51,7 @@ async fn one_restart_of_three_gives_a_lock_on_two_nodes_no_second_holder() {
 
     cluster[0].restart();
     // After `NOSCRIPT`, the rival's second attempt can overtake its release, and meet its own key.
-    cluster.iter().for_each(load_scripts);
+    cluster[0].load_scripts();
     let message = contended(rival.try_acquire("job", patient()).await).to_string();
     let restarted = format!("{} may have lost the holder's key in a restart", cluster[0].addr());
     assert!(message.contains(&restarted) && message.contains("revoke --now"), "{message}");

@@ -9,7 +9,7 @@ use redlatch_core::internal::wire::{ACQUIRE, RELEASE};
 use redlatch_tests::{Cluster, RedisServer, client_builder, connect, in_virtual_time};
 use tokio::task::JoinHandle;
 
-use crate::support::{FOREVER, builder, endless, ends, load_scripts, ready, server_with_scripts};
+use crate::support::{FOREVER, builder, endless, ends, ready};
 
 const QUEUE: &str = "redlatch:queue:{db}";
 
@@ -195,7 +195,6 @@ async fn a_release_succeeds_with_the_least_rights_whoever_waits() {
         "~db ~redlatch:queue:{db} +set +evalsha +get +pttl +pexpire +del +zrem +zrange";
     const QUEUES: &str = "&redlatch:notify:* +subscribe +publish +pubsub|numsub +zadd";
     let cluster = Cluster::start(1);
-    load_scripts(&cluster[0]);
     for rights in [PLAIN.to_owned(), format!("{PLAIN} {QUEUES}")] {
         let holder = user(&cluster, &rights).plain().build().expect("a client");
         for waiter in [poller(&cluster).await, listener(&cluster).await] {
@@ -212,7 +211,7 @@ async fn a_release_succeeds_with_the_least_rights_whoever_waits() {
 
 #[test]
 fn a_hand_over_runs_as_many_commands_with_a_thousand_waiters_as_with_a_hundred() {
-    let server = server_with_scripts();
+    let server = RedisServer::start();
     let release = |token: &str, wait: &str| {
         server.command(&["EVALSHA", RELEASE.sha1, "2", "db", QUEUE, token, wait]);
     };
