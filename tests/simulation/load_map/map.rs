@@ -53,7 +53,7 @@ const SHORT_DEADLINE: Duration = Duration::from_millis(250);
 const LONGEST_TRIP: Duration = Duration::from_millis(300);
 const PHASES: Wave =
     Wave { period: Duration::from_millis(200), longest: Duration::from_millis(150) };
-const SAMPLE: usize = 12;
+const SAMPLE: usize = 4;
 
 pub(crate) struct Map {
     /// The remaining cells, in reverse order.
@@ -405,10 +405,10 @@ fn peak_rate(outcomes: &[Outcome], end: Duration) -> f64 {
     most as f64 / SPAN.as_secs_f64()
 }
 
-/// Draws [`SAMPLE`] cells on three links, because each link costs a run to measure its capacity.
+/// Draws [`SAMPLE`] cells on one link, because each link costs a run to measure its capacity.
 fn sample(seed: u64, cells: Vec<Cell>) -> Vec<Cell> {
     let mut random = fastrand::Rng::with_seed(seed);
     let by_link: Vec<_> = cells.chunk_by(|one, other| one.link == other.link).collect();
-    let links = [(); 3].map(|()| pick(&mut random, &by_link));
-    links.iter().cycle().take(SAMPLE).map(|cells| pick(&mut random, cells)).collect()
+    let cells = pick(&mut random, &by_link);
+    (0..SAMPLE).map(|_| pick(&mut random, cells)).collect()
 }

@@ -1,4 +1,6 @@
 //! Runs the load map and the oracle in a Rust test. `../load.test.js` does so for the npm package.
+//!
+//! Each client adds its own number to the first seed, so the four draw different samples.
 
 mod delays;
 mod map;

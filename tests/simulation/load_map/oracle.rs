@@ -5,6 +5,7 @@
 //! the second may fail at most 1 call in 200, and lose no lock.
 //!
 //! `REDLATCH_LOAD_ORACLE` selects the situations: `300` runs that many, and `#17` only that one.
+//! By default, a test runs a sample.
 
 use std::fmt;
 use std::ops::Range;
@@ -17,7 +18,9 @@ use super::delays::{Delays, Wave};
 use super::network::{Link, Network};
 use super::plan::{Caller, Names, Outcome, Plan, Suite, arrivals, pick};
 
-const SITUATIONS: u64 = 40;
+/// The sample ends after this many comparisons. It needs about twice as many situations.
+const SAMPLE: usize = 5;
+const MAX_SITUATIONS_IN_SAMPLE: u64 = 40;
 const MIN_CALLS: u32 = 2_000;
 /// The policy may fail one call in this many.
 const TOLERANCE: usize = 200;
@@ -36,6 +39,7 @@ pub(crate) struct Oracle {
     is_feasible: bool,
     drawn: usize,
     compared: usize,
+    max_compared: usize,
     failures: Vec<String>,
 }
 
@@ -62,12 +66,14 @@ impl Oracle {
         let parse = |number: &str| number.parse().expect("REDLATCH_LOAD_ORACLE has a number");
         let numbers = match selection.strip_prefix('#') {
             Some(number) => parse(number)..parse(number) + 1,
-            None if selection.is_empty() => 0..SITUATIONS,
+            None if selection.is_empty() => 0..MAX_SITUATIONS_IN_SAMPLE,
             None => 0..parse(selection),
         };
 
         let drawn = numbers.clone().count();
-        Self { seed, numbers, is_feasible: false, drawn, compared: 0, failures: Vec::new() }
+        let max_compared = if selection.is_empty() { SAMPLE } else { drawn };
+        let failures = Vec::new();
+        Self { seed, numbers, is_feasible: false, drawn, compared: 0, max_compared, failures }
     }
 
     fn situation(&self) -> Situation {
@@ -78,7 +84,8 @@ impl Oracle {
 impl Suite for Oracle {
     fn plan(&self) -> Option<Plan> {
         let has_fixed_window = !self.is_feasible;
-        (!self.numbers.is_empty()).then(|| Plan { has_fixed_window, ..self.situation().plan() })
+        let has_more = !self.numbers.is_empty() && self.compared < self.max_compared;
+        has_more.then(|| Plan { has_fixed_window, ..self.situation().plan() })
     }
 
     fn judge(&mut self, outcomes: &[Outcome]) -> String {

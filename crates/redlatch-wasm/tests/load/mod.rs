@@ -19,12 +19,12 @@ use crate::world::{World, seed, value};
 
 #[test]
 fn the_client_passes_the_load_map() {
-    load_map::check_map(seed::first_seed(), run);
+    load_map::check_map(seed::first_seed() + 3, run);
 }
 
 #[test]
 fn the_client_fails_no_more_calls_than_with_a_fixed_window() {
-    load_map::check_oracle(seed::first_seed(), run);
+    load_map::check_oracle(seed::first_seed() + 3, run);
 }
 
 fn run(Plan { network, calls, wait, deadline, end, .. }: Plan) -> Vec<Outcome> {

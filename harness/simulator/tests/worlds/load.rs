@@ -15,12 +15,12 @@ use crate::seed::first_seed;
 
 #[test]
 fn an_endpoint_passes_the_load_map() {
-    load_map::check_map(first_seed(), World::run);
+    load_map::check_map(first_seed() + 2, World::run);
 }
 
 #[test]
 fn an_endpoint_fails_no_more_calls_than_with_a_fixed_window() {
-    load_map::check_oracle(first_seed(), World::run);
+    load_map::check_oracle(first_seed() + 2, World::run);
 }
 
 enum Own {
