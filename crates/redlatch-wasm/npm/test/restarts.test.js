@@ -10,7 +10,7 @@ import * as redis5 from "redis-5";
 import { ContendedError, Redlatch, Semaphore, ioredis, nodeRedis, once } from "redlatch";
 import { connect } from "redlatch/connect";
 import Redlock from "redlatch/redlock";
-import { startRedis, startSentinel, taken } from "../../../../tests/kit/fleet.js";
+import { loadScripts, startRedis, startSentinel, taken } from "../../../../tests/kit/fleet.js";
 import { startRelay } from "../../../../tests/kit/network.js";
 import { port } from "../../../../tests/kit/ports.js";
 import { run, until } from "../../../../tests/kit/processes.js";
@@ -240,6 +240,24 @@ for (const kind of sample(Object.keys(clients), 1)) {
         await Promise.all(Array.from({ length: 10_000 }, (_, index) => client.lock(`${index}`)));
     });
 }
+
+test("an attempt that node-redis sends with its handshake waits for the grace", async (t) => {
+    const node = await startNode(t);
+    const client = await clients["node-redis"](t, [node]);
+    await client.lock("a");
+    const successor = await startRedis(await port());
+    t.after(successor.close);
+    // The reply to `NOSCRIPT` would take another round trip.
+    await loadScripts([successor]);
+
+    Object.assign(node.relay, { target: successor.port, refuse: (socket) => socket.destroy() });
+    node.cut();
+    await sleep(20);
+    const time = timeOf(() => client.using("a", () => {}));
+    await sleep(5);
+    node.relay.refuse = undefined;
+    assert.ok((await time) >= GRACE_MS);
+});
 
 test("postponed attempts are repeated through the window, and not all together", async (t) => {
     const node = await startNode(t);

@@ -60,8 +60,13 @@ export function nodeRedis(client: NodeRedisLike | NodeRedisRouter, name?: string
         if (!watch) return sendCommand(client, args, signal).catch(explain);
 
         if (isConnected(client)) watch.read();
+        const afterInfo = (reply: Reply): Reply | Promise<Reply> => {
+            // This reply may be the first on a connection that is not `ready` yet: see `watchOf`.
+            watch.read();
+            return watch.afterInfo(reply);
+        };
         const sendOnce = (args: string[]): Promise<Reply> =>
-            sendCommand(client, args, signal).then((reply) => watch.afterInfo(reply), explain);
+            sendCommand(client, args, signal).then(afterInfo, explain);
         return watch.sendWithRetry(sendOnce, args, options as object);
     };
     send.health = { isDown: () => isReconnecting(client), watch };
@@ -99,8 +104,10 @@ function watchOf(client: any): ServerWatch | undefined {
         (args, onReply) => forward(sendCommand(owner, args, undefined), onReply),
         hasSentinels,
     );
+    // node-redis 6.4 writes queued commands with its handshake, and can resolve them before it
+    // emits `ready`. The vote of a restarted server would then count with the previous `INFO`.
+    owner.on("connect", () => watch.noteConnection());
     owner.on("ready", () => {
-        watch.noteConnection();
         if (isConnected(owner)) watch.read();
     });
     watches.set(owner, watch);
