@@ -12,8 +12,7 @@ use crate::{Config, Fence, Instant, Lease, Token, Ttl};
 /// The first word of a line.
 const MARK: &str = "redlatch-lease";
 /// Precedes the nodes on probation in the field `valid_until`, which is otherwise only for people
-/// to read. They have no field of their own, because the Rust readers of 0.1.10 refuse a lease with
-/// an unknown field.
+/// to read. Stored leases have them in that place (`docs/format.md`).
 const PROBATION: &str = "[probation=";
 
 /// A lock that was handed over. `Display` writes it as a line, with its token.

@@ -50,7 +50,7 @@ export function handOver(lock: Lock): Lease {
         fence: fence || null,
         ttl_ms: Math.max(ttl, left),
         valid_until_ms: validUntil,
-        // A field of its own would make the Rust clients of 0.1.10 refuse the lease.
+        // Stored leases have the probation in this field (docs/format.md).
         ...(probation !== 0 && { valid_until: `[probation=${probation}]` }),
     };
 }
