@@ -65,14 +65,15 @@ pub fn enter<T>(environment: Arc<dyn Environment>, f: impl FnOnce() -> T) -> T {
     f()
 }
 
-/// Is called with a node's address and the client's runtime when a lock has a command for that node.
-/// The client drops the result when the command has completed.
+/// Lets the fixtures of this workspace see which commands of the process are in flight.
 #[cfg(feature = "clock-faults")]
-pub type CommandWatcher = fn(String, &tokio::runtime::Handle) -> Box<dyn Send + Sync>;
-
-/// Lets a test's fixtures see which commands of this process are in flight.
-#[cfg(feature = "clock-faults")]
+#[doc(hidden)]
 pub static COMMAND_WATCHER: OnceLock<CommandWatcher> = OnceLock::new();
+
+/// Is called with a node's address and the client's runtime when a lock has a command for that
+/// node. The client drops the result when the command has completed.
+#[cfg(feature = "clock-faults")]
+type CommandWatcher = fn(String, &tokio::runtime::Handle) -> Box<dyn Send + Sync>;
 
 thread_local! {
     static ENTERED: RefCell<Option<Arc<dyn Environment>>> = const { RefCell::new(None) };

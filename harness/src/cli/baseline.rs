@@ -371,6 +371,23 @@ mod tests {
     }
 
     #[test]
+    fn a_released_baseline_with_causes_accepts_only_these() {
+        let released = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/promises/released");
+        let file = format!("{released}/804073c4/baseline.txt");
+        let text = std::fs::read_to_string(file).expect("a record");
+        let baseline = Baseline::parse(&text).expect("a baseline");
+        let broken = |rule| found(Problem::NoMajority, Some(Cause::Rule(rule)));
+
+        for accepted in [bare("DEL"), broken("extend"), found(Problem::TwoHolders, None)] {
+            assert!(baseline.accepts("calm", &accepted), "{accepted}");
+        }
+        for other in [bare("EXPIRE"), broken("taken")] {
+            assert!(!baseline.accepts("calm", &other), "{other}");
+        }
+        assert_eq!(baseline.updated(&Tally::default()), text);
+    }
+
+    #[test]
     fn an_error_names_its_line() {
         for (line, words) in [
             ("node-hang: hangs", "line 3: unknown scenario \"node-hang\""),
