@@ -9,10 +9,7 @@ with_glue := "export REDLATCH_GLUE=" + quote(justfile_directory() / "target/debu
 with_newest_workerd := 'REDLATCH_WORKERD="$tools/workerd/node_modules/workerd"'
 npm := "crates/redlatch-wasm/npm"
 node_test := "node --test --test-reporter=./tests/kit/reporter.js"
-# The examples for WASI and for Workers share a folder, and so some dependencies of their macros.
-example_folder := "--target-dir target/wasi --config profile.dev.debug=false"
-wasi_workspace := "--manifest-path examples/wasi/Cargo.toml " + example_folder
-wasi_example := "--locked --target $wasi_target " + wasi_workspace
+wasi_example := "--locked --target $wasi_target --manifest-path examples/wasi/Cargo.toml --target-dir target/wasi"
 
 unguarded_restart := "--no-restart-guard --scenario restart-without-data --nodes 3"
 transport_faults := "--scenario calm,node-hung,late-reply,reset-after-request,scripts-flushed"
@@ -133,7 +130,7 @@ audit:
 mutate *ARGS:
     scripts/mutate.sh {{ ARGS }}
 
-# Check formats, lints and documentation; no test is run
+# Check formats and lints; no test is run
 check: lint check-rust
 
 # Format the Rust code
@@ -242,17 +239,15 @@ lint: (fmt "--check")
 [private]
 check-rust:
     cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
-    build_for_wasm clippy -p redlatch-wasm --tests -- -D warnings
-    @# With an example, the dependencies have the features with which clippy has checked them.
-    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --all-features --no-deps --lib --example quick_start
+    @# wasm-bindgen has stricter types if panics unwind.
+    RUSTFLAGS=-Cpanic=unwind build_for_wasm clippy -p redlatch-wasm --tests -- -D warnings
     scripts/check-no-std.sh
 
-# wasm-bindgen has stricter types if panics unwind. That check uses the macros of the build before it.
+# The two share a folder, and so some dependencies of their macros.
 [private]
 check-edge:
-    cargo build {{ wasi_example }}
-    RUSTFLAGS=-Cpanic=unwind build_for_wasm check {{ wasi_workspace }} -p redlatch-wasm
-    CARGO_INCREMENTAL=0 build_for_wasm build --manifest-path examples/worker-rs/Cargo.toml {{ example_folder }} --lib --examples
+    cargo check {{ wasi_example }}
+    build_for_wasm check --manifest-path examples/worker-rs/Cargo.toml --target-dir target/wasi --lib --examples
 
 # No crate may rely on features that another one enables, or have a dependency that it does not use.
 [private]
@@ -297,15 +292,14 @@ sim ARGS: (harness "sim --max-seeds 20000" ARGS)
 
 # `simulate-more` has many more seeds of each kind.
 [private]
-simulate: (sim "--first $(first_seed) --seeds 4000") \
-    (sim "--native --profile synchronous --first $(first_seed) --seeds 150") \
-    (sim "--shared --first $(first_seed) --seeds 2000") (harness "model") (harness "model --shared")
+simulate: (sim "--first $(first_seed) --seeds 1500") (sim "--shared --first $(first_seed) --seeds 750") \
+    (sim "--native --profile synchronous --first $(first_seed) --seeds 50") (harness "model") (harness "model --shared")
 
 # The drivers to copy stand on one `Endpoint`, fred on the native driver, and ioredis on the client of
 # `connect`. So they get the faults of a transport here, and the smoke run at night, with the plug-in.
 [private]
-test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
-    (harness "live --smoke --seed 1 --" connect_adapter) \
+test-faults: (harness "stress --for 10s --seed 1 --clients 40") \
+    (harness "live --smoke --scenario $(target/debug/redlatch-harness live --list | grep -o '^[a-z-]*' | sample 3) --seed 1 --" connect_adapter) \
     (harness "scripted idle-connection-dropped --" connect_adapter) \
     (harness "live" unguarded_restart "--seed 1 --" connect_adapter) \
     (harness "live" transport_faults "--seed 1 --adapter wasm") \

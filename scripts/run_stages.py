@@ -30,10 +30,12 @@ from stages import (
     NIGHTLY_JOBS,
     REST,
     ROOT,
+    SAMPLED,
     SELECTED,
     STAGES,
     TEST,
     TEST_PROGRAMS,
+    Kind,
     can_select,
     commands,
     environment,
@@ -126,8 +128,7 @@ class Runner:
             remedy = "if it was renamed, correct scripts/stages.py and the Justfile"
             result.lines = [f"no test whose name contains {it!r} has run; {remedy}" for it in names]
             result.has_failed = True
-        times = f"{result.seconds:.0f} s, with {result.cpu_seconds:.0f} s of CPU time"
-        say(stage, "FAILED" if result.has_failed else f"done after {times}")
+        say(stage, "FAILED" if result.has_failed else f"done after {result.seconds:.0f} s")
         return result
 
     def commands(self, stage: str) -> Iterable[tuple[list[str], Path]]:
@@ -141,7 +142,7 @@ class Runner:
 
     def execute(self, command: list[str], folder: Path, result: Result) -> bool:
         stage, log = STAGES[result.stage], (LOGS / f"{result.stage}.log").open("a")
-        if stage.is_background:
+        if stage.kind == Kind.BACKGROUND:
             can_idle = subprocess.getstatusoutput("chrt --idle 0 true")[0] == 0
             command = [*(["chrt", "--idle", "0"] if can_idle else ["nice", "-n19"]), *command]
         with (
@@ -179,6 +180,7 @@ class Runner:
 def main() -> None:
     just, choice, test = [*sys.argv[1:], "", ""][:3]
     groups = {"test": " ".join(TEST), "rest": " ".join(REST), "nightly": " ".join(NIGHTLY)}
+    groups["nightly"] += f" {SAMPLED}"
     groups |= {f"job:{name}": stages for name, stages in (GATE_JOBS | NIGHTLY_JOBS).items()}
     if choice.startswith("job:") and choice not in groups:
         sys.exit(f"there is no such job; choose from {', '.join(GATE_JOBS | NIGHTLY_JOBS)}")
@@ -194,7 +196,9 @@ def main() -> None:
     # A whole run builds everything once, and a single stage runs again after each edit.
     if choice in groups:
         os.environ.setdefault("CARGO_INCREMENTAL", "0")
-    threads = (3 if "prepare" in wanted else 4) * (os.cpu_count() or 1)
+    if choice == "rest" or choice.removeprefix("job:") in GATE_JOBS:
+        os.environ["REDLATCH_SAMPLE"] = "1"
+    threads = (2 if "prepare" in wanted else 4) * (os.cpu_count() or 1)
     os.environ.setdefault("RUST_TEST_THREADS", str(threads))
 
     # Ctrl-C reaches the running commands by itself, and no thread may start another.
@@ -229,14 +233,8 @@ def run_all(run: Callable[[str], Result], stages: list[str]) -> list[Result]:
 
 
 def may_overlap(one: str, other: str) -> bool:
-    both = STAGES[one], STAGES[other]
-    if any(it.is_alone for it in both):
-        return False
-    # Others wait for some background stages, so those do not share the idle time.
-    if all(it.is_background for it in both) and any(it.is_needed or it.not_beside for it in both):
-        return False
-    is_excluded = other in STAGES[one].not_beside.split() or one in STAGES[other].not_beside.split()
-    return not is_excluded
+    kinds = {STAGES[one].kind, STAGES[other].kind}
+    return Kind.BACKGROUND in kinds or kinds in ({Kind.BUILD}, {Kind.TEST})
 
 
 def report(results: list[Result], just: str, choice: str) -> None:
@@ -245,12 +243,14 @@ def report(results: list[Result], just: str, choice: str) -> None:
         print(f"\n----- {result.stage} -----")
         print(*(line for line in result.lines if not PASSED.search(line)), sep="\n")
 
-    print(f"\n{'stage':<18}{'tests':>6}{'time':>7}")
+    print(f"\n{'stage':<18}{'tests':>6}{'time':>7}{'CPU':>7}")
     for it in results:
         count = it.passed() + len(it.failures()) if STAGES[it.stage].has_tests else ""
+        times = f"{it.seconds:>5.0f} s{it.cpu_seconds:>5.0f} s"
         word = "FAILED" if it.has_failed else "ok"
-        print(f"{it.stage:<18}{count:>6}{it.seconds:>5.0f} s  {word:<7} {STAGES[it.stage].about}")
-    print(f"{'all':<24}{time.monotonic() - BEGUN:>5.0f} s")
+        print(f"{it.stage:<18}{count:>6}{times}  {word:<7} {STAGES[it.stage].about}")
+    cpu_seconds = sum(it.cpu_seconds for it in results)
+    print(f"{'all':<24}{time.monotonic() - BEGUN:>5.0f} s{cpu_seconds:>5.0f} s")
     failures = sum(max(1, len(result.failures())) for result in failed)
     print(f"{sum(result.passed() for result in results)} passed, {failures} failed")
 

@@ -151,12 +151,10 @@ has_wasm_runner() {
     [ "$("$tools/bin/wasm-bindgen-test-runner" --version 2>/dev/null)" = "wasm-bindgen-test-runner $(wasm_bindgen_version)" ]
 }
 
-# Not with `--locked`: its lock file may name a version that a mirror of the registry does not have
-# yet.
 setup_wasm_runner() {
     if has_wasm_runner; then return; fi
     say "setup: wasm-bindgen-test-runner $(wasm_bindgen_version) (two minutes, once)"
-    CARGO_PROFILE_DEV_DEBUG=0 CARGO_RESOLVER_INCOMPATIBLE_RUST_VERSIONS=fallback cargo install --quiet --debug --force \
+    CARGO_PROFILE_DEV_DEBUG=0 cargo install --quiet --debug --force \
         --no-default-features --version "=$(wasm_bindgen_version)" --root "$tools" --bin wasm-bindgen-test-runner \
         wasm-bindgen-cli >&2 || true
     has_wasm_runner || miss "wasm-bindgen-test-runner $(wasm_bindgen_version)" "it runs Rust's tests in JavaScript engines" \

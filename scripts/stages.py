@@ -15,6 +15,7 @@ import subprocess
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
+from enum import Enum, auto
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -27,28 +28,34 @@ BASE_SEED = int(os.environ.get("REDLATCH_BASE_SEED") or 0)
 HAS_COMPILERS = all(map(shutil.which, ["cargo", "cc"]))
 
 
+class Kind(Enum):
+    """Decides which stages run together: builds with builds, and tests with tests."""
+
+    BUILD = auto()
+    TEST = auto()
+    # It has runs in real time, so only background stages run beside it.
+    ALONE = auto()
+    # It only computes, so it runs beside any stage, whenever a processor is idle.
+    BACKGROUND = auto()
+
+
 @dataclass(frozen=True)
 class Stage:
     about: str
     # It uses what these make, so it begins after them, and not at all if one has failed.
     needs: str = ""
-    # It never runs at the same time as these. Whichever is ready first goes first.
-    not_beside: str = ""
-    # It has the machine to itself.
-    is_alone: bool = False
+    kind: Kind = Kind.TEST
     # Others wait for it, so its output is shown.
     is_needed: bool = False
-    # It only computes, so it yields the processors to servers and to tests that wait for them.
-    is_background: bool = False
     has_tests: bool = True
 
 
-def making(about: str, needs: str = "", is_background: bool = False) -> Stage:
-    return Stage(about, needs, is_needed=True, is_background=is_background, has_tests=False)
+def making(about: str, needs: str = "", kind: Kind = Kind.TEST) -> Stage:
+    return Stage(about, needs, kind, is_needed=True, has_tests=False)
 
 
-def checking(about: str, needs: str, not_beside: str = "") -> Stage:
-    return Stage(about, needs, not_beside, is_background=True, has_tests=False)
+def checking(about: str, kind: Kind = Kind.BACKGROUND) -> Stage:
+    return Stage(about, "prepare", kind, has_tests=False)
 
 
 # Several stages run at once, because most tests wait for servers.
@@ -84,14 +91,27 @@ SHORTENED = {"properties", "embed"}
 # The other programs that the stages use.
 COMMANDS = {"package": "redlatch-glue", "simulator": "redlatch-harness", "edge": "redlatch"}
 # The packages of all these programs.
-PACKAGES = "redlatch redlatch-cli redlatch-core redlatch-glue redlatch-harness redlatch-tests"
-# Those of their packages and dependencies that Cargo.toml optimizes for the other tests.
-OPTIMIZED = "redlatch redlatch-core redlatch-node redlatch-simulator tokio"
+PACKAGES = "redlatch-cli redlatch-glue redlatch-harness redlatch-tests"
+# Those that Cargo.toml optimizes for the other tests.
+OPTIMIZED = "redlatch redlatch-core redlatch-node redlatch-simulator"
+# The packages decide the features of the dependencies, so they are the same for any stage. These
+# few seeds and calls save less time than the optimizer takes.
+UNOPTIMIZED = [f"--package={it}" for it in f"{PACKAGES} {OPTIMIZED}".split()]
+UNOPTIMIZED += [f"--config=profile.dev.package.{it}.opt-level=0" for it in OPTIMIZED.split()]
 
 # Part of the name of each test in Rust that only the nightly runs.
 NIGHTLY_MODULE = "nightly::"
-# Beside any other work, this test repeats its runs with longer times, and takes thrice as long.
-CANARIES = "each_scenario_convicts"
+# The test programs that run the live harness, and those that only compute.
+LIVE_PROGRAMS = {"faults", "live", "live_nodes", "live_runs", "service", "smoke"}
+SIMULATED_PROGRAMS = {
+    "client",
+    "endings",
+    "extensions",
+    "sim",
+    "virtual_time",
+    "worlds",
+    *SHORTENED,
+}
 
 # These stages filter tests, and test runners succeed if a filter matches nothing. So a stage fails
 # unless each of these is part of the name of a test that has passed.
@@ -103,46 +123,41 @@ SELECTED = {
 # Their recipes would build what earlier stages have built.
 PREBUILT = ("test-edge", "test-sockets", "test-conformance", "test-promises", "test-services")
 
-# These have runs in real time, so only background stages run beside them.
-REAL_TIME = "other-rust live test-faults"
-# Each is the recipe of its name, unless `commands` knows it. The stages in real time come first, so
-# that the background stages can use the processors while those wait.
+BUILT = "prepare build-tests"
+# Each is the recipe of its name, unless `commands` knows it. Whichever comes first goes first.
 REST = {
-    "prepare": making("downloads, adapters, the commands and the npm package"),
+    "prepare": making("downloads, adapters, the commands and the npm package", "", Kind.BUILD),
     "build-tests": making(
-        "the other test programs", "" if HAS_COMPILERS else "prepare", is_background=True
+        "the other test programs", "" if HAS_COMPILERS else "prepare", Kind.BUILD
     ),
-    "canaries": Stage("a planted bug for each scenario", "prepare build-tests", is_alone=True),
-    "live": Stage("the harness with the native driver", "prepare", REAL_TIME),
-    "test-faults": Stage("the harness with all other clients", "prepare build-tests", REAL_TIME),
-    "other-rust": Stage("all other tests in Rust", "prepare build-tests", REAL_TIME),
-    "build-promises": making("the clients of the last release", "prepare", is_background=True),
-    # These two hold the lock of the build folder, for which other calls of cargo would wait.
-    "build-edge": checking("the test programs of edge Rust", "prepare", "test-faults"),
-    "check-rust": checking("clippy, rustdoc, and the core without std", "prepare", "test-faults"),
-    "build-site": making("the website", "prepare", is_background=True),
-    "other-seeds": Stage("the npm package in virtual time", "prepare", is_background=True),
-    "lint": checking("formats, and all languages but Rust", "prepare"),
-    "prove": checking("the proof", "prepare"),
-    "simulate": checking("the simulator and the models", "prepare"),
-    "check-edge": checking("edge Rust in Workers, for WASI, and with unwinding", "prepare"),
-    "other-npm": Stage("the npm package in every runtime", "prepare", REAL_TIME),
-    "test-edge": Stage("edge Rust in Node, also with Webdis", "build-edge", REAL_TIME),
-    "test-sockets": Stage("edge Rust over TCP in workerd", "build-edge", REAL_TIME),
-    "test-conformance": Stage(
-        "one table of behaviour with all clients",
-        "build-edge",
-        f"{REAL_TIME} build-tests check-rust",
-    ),
-    # It starts dozens of processes at once, as the table does.
-    "test-promises": Stage(
-        "the last release, and stored data", "build-promises", f"{REAL_TIME} test-conformance"
-    ),
-    "failovers": Stage("some failovers of each topology", "prepare", REAL_TIME),
-    "test-services": Stage("the command below a service manager", "prepare", REAL_TIME),
-    "test-plugin": Stage("a lock of the plug-in in wasmtime", "prepare", REAL_TIME),
-    "test-site": Stage("every page in Chromium", "build-site", REAL_TIME),
+    "build-edge": making("the test programs of edge Rust", "prepare", Kind.BUILD),
+    "build-site": making("the website", "prepare", Kind.BUILD),
+    "build-promises": making("the CLI of the last release", "prepare", Kind.BUILD),
+    "check-rust": checking("clippy, and the core without std", Kind.BUILD),
+    "units": Stage("the unit tests of the libraries", BUILT, Kind.BUILD),
+    "other-rust": Stage("all other tests in Rust", BUILT),
+    "other-npm": Stage("the npm package in every runtime", "prepare"),
+    "test-edge": Stage("edge Rust in Node, also with Webdis", "build-edge"),
+    "test-sockets": Stage("edge Rust over TCP in workerd", "build-edge"),
+    "test-conformance": Stage("one table of behaviour with all clients", "build-edge"),
+    "test-promises": Stage("the last release, stored data, and rustdoc", "build-promises"),
+    "failovers": Stage("some failovers of each topology", "prepare"),
+    "test-services": Stage("the command below a service manager", "prepare"),
+    "test-plugin": Stage("a lock of the plug-in in wasmtime", "prepare"),
+    "test-site": Stage("every page in Chromium", "build-site"),
+    "live": Stage("the harness with the native driver", "prepare", Kind.ALONE),
+    "live-rust": Stage("the tests of the harness, with its planted bugs", BUILT, Kind.ALONE),
+    "test-faults": Stage("the harness with all other clients", BUILT, Kind.ALONE),
+    "simulated-rust": Stage("the Rust clients in virtual time", BUILT, Kind.BACKGROUND),
+    "other-seeds": Stage("the npm package in virtual time", "prepare", Kind.BACKGROUND),
+    "simulate": checking("the simulator and the models"),
+    "check-edge": checking("edge Rust in Workers and for WASI"),
+    "lint": checking("formats, and all languages but Rust"),
+    "prove": checking("the proof"),
 }
+
+# With `REDLATCH_SAMPLE`, these run a part of their cases. The nightly runs them whole.
+SAMPLED = "live-rust test-faults other-npm test-conformance test-promises"
 
 # These take long, and rarely break.
 SLOW_STAGES = {
@@ -167,7 +182,7 @@ SLOW_STAGES = {
     "test-release": "the crates, the image and the action as a release has them",
 }
 NIGHTLY = {
-    name: Stage(about, "prepare", is_alone=True, has_tests=False)
+    name: Stage(about, "prepare", Kind.ALONE, has_tests=False)
     for name, about in SLOW_STAGES.items()
 }
 
@@ -176,14 +191,14 @@ STAGES = TEST | REST | NIGHTLY
 # Each job has a machine, on which it also runs the stages that its own need.
 GATE_JOBS = {
     "test": " ".join(TEST),
-    "rust": "other-rust canaries",
+    "rust": "units other-rust live-rust simulated-rust",
     "faults": "live test-faults failovers simulate",
     "checks": "check-rust check-edge lint prove test-site",
     "npm": "other-npm other-seeds",
     "edge": "test-edge test-sockets",
     "clients": "test-conformance test-promises test-services test-plugin",
 }
-NIGHTLY_JOBS = {"test": " ".join(TEST)} | {name: name for name in NIGHTLY}
+NIGHTLY_JOBS = {"test": " ".join(TEST), "whole": SAMPLED} | {name: name for name in NIGHTLY}
 
 Command = list[str]
 
@@ -247,17 +262,19 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
         yield [HARNESS, "live", "--seed", "1", *(["--scenario", test] if test else ["--smoke"])]
     elif stage == "build-tests":
         yield [*CARGO_TEST, "--quiet", "--no-run", *other_tests()]
-    elif stage == "canaries":
-        yield [*CARGO_TEST, "--test=live_runs", "--", "--include-ignored", CANARIES]
-    elif stage == "other-rust":
-        skipped = [f"--skip={it}" for it in (NIGHTLY_MODULE, CANARIES)]
-        yield [*CARGO_TEST, *other_tests(), "--", "--include-ignored", *skipped]
-        yield [*CARGO_TEST, "--doc"]
+    elif stage == "units":
+        yield ["cargo", "test", "--locked", "--no-fail-fast", "--lib", *UNOPTIMIZED]
+        yield [*CARGO_TEST, "--lib", *(f"--exclude={it}" for it in OPTIMIZED.split())]
+    elif stage in ("other-rust", "live-rust", "simulated-rust"):
+        chosen = [flag for flag in other_tests() if stage_of(flag) == stage]
+        yield [*CARGO_TEST, *chosen, "--", "--include-ignored", f"--skip={NIGHTLY_MODULE}"]
+        if stage == "live-rust":
+            yield [*CARGO_TEST, "--doc"]
     elif stage == "test-harness":
         yield [HARNESS, "bugs"]
         yield [*CARGO_TEST, "--tests", "--", "--ignored", NIGHTLY_MODULE]
     elif stage == "other-seeds":
-        yield ["scripts/sim-npm.sh"]
+        yield ["scripts/sim-npm.sh", "--seeds=1500"]
         for file in sorted(ROOT.glob("tests/simulation/*.test.js")):
             yield ["node", reporter, str(file)]
     elif stage == "other-npm":
@@ -275,17 +292,13 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
 def build_command(stages: Iterable[str]) -> Command:
     """Returns one call of cargo for the programs of these stages."""
     command = ["cargo", "build", "--locked", "--message-format=json-render-diagnostics"]
-    # The packages decide the features of the dependencies, so they are the same for any stage.
-    command += [f"--package={name}" for name in PACKAGES.split()]
     for stage in stages:
         command += [f"--test={name}" for name in TEST_PROGRAMS.get(stage, [])]
         command += [f"--bin={COMMANDS[stage]}"] if stage in COMMANDS else []
     # With an example, as with a test, the dependencies have the features that tests switch on.
     if not any(it.startswith("--test=") for it in command):
         command.append("--example=quick_start")
-
-    # These few seeds and calls save less time than the optimizer takes.
-    return command + [f"--config=profile.dev.package.{it}.opt-level=0" for it in OPTIMIZED.split()]
+    return command + UNOPTIMIZED
 
 
 def other_tests() -> Iterable[str]:
@@ -295,7 +308,6 @@ def other_tests() -> Iterable[str]:
     packages = json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]
     targets = [it for package in packages for it in package["targets"]]
 
-    yield "--lib"
     for it in targets:
         sources = (file.read_text() for file in Path(it["src_path"]).parent.rglob("*.rs"))
         # Building the programs that have no tests, and their dependencies, would take minutes.
@@ -308,6 +320,14 @@ def other_tests() -> Iterable[str]:
             yield f"--test={name}"
         elif tests.count(name) > 1:
             sys.exit(f"two test programs are named {name!r}, and only one would run; rename one")
+
+
+def stage_of(flag: str) -> str:
+    """Returns the stage that runs the tests of one of these arguments."""
+    name = flag.removeprefix("--test=")
+    if name in LIVE_PROGRAMS:
+        return "live-rust"
+    return "simulated-rust" if name in SIMULATED_PROGRAMS else "other-rust"
 
 
 if __name__ == "__main__":
