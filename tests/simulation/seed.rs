@@ -23,8 +23,8 @@ pub(crate) fn first_seed() -> u64 {
     u64::from(*BASE) * SEEDS_PER_BASE
 }
 
-/// Returns `true` if the case with this index runs. If `REDLATCH_SAMPLE` is set, as in the gate, the
-/// base seed chooses one case in `one_in`. Otherwise all run.
+/// Returns `true` if the case with this index runs. If `REDLATCH_SAMPLE` is set, as in the gate,
+/// the base seed chooses one case in `one_in`. Otherwise all run.
 #[allow(dead_code, clippy::allow_attributes, reason = "not each program that includes it samples")]
 pub(crate) fn is_in_sample(index: usize, one_in: usize) -> bool {
     let base = (first_seed() / SEEDS_PER_BASE) as usize;
