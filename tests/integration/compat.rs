@@ -41,7 +41,11 @@ struct Servers {
 
 impl Servers {
     fn start(program: &Path) -> Self {
-        Self { cluster: Cluster::start_with(3, |_, builder| builder.program(program)) }
+        Self {
+            cluster: Cluster::start_with(3, |_, builder| {
+                builder.program(program).without_scripts()
+            }),
+        }
     }
 
     fn client(&self, configure: impl Fn(Builder) -> Builder) -> Redlatch {

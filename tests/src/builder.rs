@@ -7,7 +7,10 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{ConnectionAddr, FromRedisValue, IntoConnectionInfo, RedisConnectionInfo, RedisResult};
+use redis::{
+    Client, ConnectionAddr, FromRedisValue, IntoConnectionInfo, Pipeline, RedisConnectionInfo,
+    RedisResult,
+};
 use redlatch_harness::internal::{ask, launch};
 use redlatch_harness::live::process::Process;
 use redlatch_harness::port::Port;
@@ -298,14 +301,20 @@ impl Place {
         self.directory.path().join("redis.sock")
     }
 
+    /// Sends commands as the fixture's own user, on one connection without a timeout.
+    pub(crate) fn run(&self, pipeline: &Pipeline) -> RedisResult<()> {
+        let server = ConnectionAddr::Unix(self.socket()).into_connection_info()?;
+        let client = Client::open(server.set_redis_settings(admin().set_skip_set_lib_name()))?;
+        pipeline.exec(&mut client.get_connection()?)
+    }
+
     /// Sends a command as the fixture's own user.
     pub(crate) fn query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
         let query_as = |credentials| {
             let server = ConnectionAddr::Unix(self.socket()).into_connection_info()?;
             ask(server.set_redis_settings(credentials), args, ADMIN_TIMEOUT)
         };
-        match query_as(RedisConnectionInfo::default().set_username(ADMIN_USER).set_password("any"))
-        {
+        match query_as(admin()) {
             // Kvrocks has no users.
             Err(error) if error.kind() == redis::ErrorKind::AuthenticationFailed => {
                 query_as(RedisConnectionInfo::default())
@@ -313,6 +322,10 @@ impl Place {
             answer => answer,
         }
     }
+}
+
+fn admin() -> RedisConnectionInfo {
+    RedisConnectionInfo::default().set_username(ADMIN_USER).set_password("any")
 }
 
 /// Panics if `text` would need escaping in a URL, so that URLs can be built by concatenation.

@@ -222,11 +222,15 @@ impl RedisServer {
         self.place.query(args)
     }
 
-    /// Loads all scripts of Redlatch.
+    /// Loads all scripts of Redlatch. The server must not be paused.
     pub fn load_scripts(&self) {
+        let mut pipeline = redis::pipe();
         for script in all_scripts() {
-            self.command(&["SCRIPT", "LOAD", script.text]);
+            pipeline.cmd("SCRIPT").arg("LOAD").arg(script.text);
         }
+
+        self.routes.wait_for_replies();
+        self.place.run(&pipeline).unwrap_or_else(|error| panic!("cannot load scripts: {error}"));
     }
 
     /// Returns the holder of `resource` on this node.
