@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -25,11 +26,12 @@ struct Fetch {
 }
 
 impl Fetch {
-    fn with(mut answer: impl FnMut(&str, &str) -> (u16, String) + 'static) -> Self {
+    fn with(answer: impl FnMut(&str, &str) -> (u16, String) + 'static) -> Self {
         let requests = Rc::new(RefCell::new(Vec::new()));
-        let seen = requests.clone();
+        let mut state = AssertUnwindSafe((answer, requests.clone()));
         let answer =
             Closure::<dyn FnMut(String, JsValue) -> Promise>::new(move |url: String, init| {
+                let (answer, seen) = &mut *state;
                 let body = Reflect::get(&init, &"body".into()).unwrap().as_string().unwrap();
                 let (status, text) = answer(&url, &body);
                 seen.borrow_mut().push((url, body));
