@@ -85,7 +85,7 @@ const clients = {
     },
     // It has no virtual time, so its limits leave room for a slow machine.
     "the command": {
-        shortTtl: 30_000,
+        shortTtl: 60_000,
         sleep: sleepInRealTime,
         // It waits differently for a connection that has been idle.
         otherMoments: ["release after a pause"],
