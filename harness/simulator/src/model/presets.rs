@@ -21,7 +21,6 @@ pub fn every_commit() -> Vec<Bounds> {
         Bounds { unknowns: 1, ..exclusion() },
         Bounds { time: Time::TimedLate, ..exclusion() },
         Bounds { extensions: 2, ..exclusion() },
-        combined_faults(),
         Bounds::exclusion(4, 2),
         fencing(),
         Bounds { requests_twice: 1, ..fencing() },
@@ -52,6 +51,7 @@ pub fn every_commit() -> Vec<Bounds> {
 pub fn nightly() -> Vec<Bounds> {
     let mut models = every_commit();
     models.extend([
+        combined_faults(),
         Bounds { crashes: 1, ..Bounds::exclusion(5, 2) },
         Bounds { crashes: 1, ..Bounds::exclusion(3, 3) },
         Bounds { tries: [2, 1, 1], ..Bounds::exclusion(3, 2) },
