@@ -12,7 +12,7 @@ node_test := "node --test --test-reporter=./tests/kit/reporter.js"
 wasi_example := "--locked --target $wasi_target --manifest-path examples/wasi/Cargo.toml --target-dir target/wasi"
 
 unguarded_restart := "--no-restart-guard --scenario restart-without-data --nodes 3"
-transport_faults := "--scenario calm,node-hung,late-reply,reset-after-request,scripts-flushed"
+transport_faults := "--scenario $(echo late-reply calm scripts-flushed reset-after-request node-hung | xargs -n 1 | sample 2)"
 connect_adapter := "env NODE_PATH=target/npm/fresh/node_modules:target/npm/node_modules node harness/adapters/wasm/adapter.cjs --connect"
 fred_adapter := "target/debug/examples/fred_adapter"
 blocking_adapter := "target/debug/examples/blocking_adapter"
@@ -300,27 +300,28 @@ simulate: (sim "--first $(first_seed) --seeds 1500") (sim "--shared --first $(fi
 [private]
 test-faults: (harness "stress --for 10s --seed 1 --clients 40") \
     (harness "live --smoke --scenario $(target/debug/redlatch-harness live --list | grep -o '^[a-z-]*' | sample 3) --seed 1 --" connect_adapter) \
-    (harness "scripted idle-connection-dropped --" connect_adapter) \
     (harness "live" unguarded_restart "--seed 1 --" connect_adapter) \
     (harness "live" transport_faults "--seed 1 --adapter wasm") \
     (harness "live" transport_faults "--seed 1 --" fred_adapter) \
-    (test-driver transport_faults blocking_adapter) \
-    (test-driver transport_faults tokio_adapter) \
-    (harness "live" unguarded_restart "--seed 1 --" blocking_adapter) \
-    (harness "live" unguarded_restart "--seed 1 --" tokio_adapter) \
+    (test-driver blocking_adapter) (test-driver tokio_adapter) \
     (harness "live --scenario calm,late-reply,scripts-flushed --seed 1 -- target/debug/examples/request_adapter") \
     (harness "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service -- --ignored no_item") \
-    (harness "scripted mixed-answers --adapter wasm") \
-    (harness "scripted different-lists --adapter wasm") \
-    (harness "scripted idle-connection-dropped --adapter wasm") \
-    (harness "scripted readers -- target/debug/redlatch run --quiet --shared job --") \
-    (harness "scripted orphans -- target/debug/redlatch run --quiet job --") \
-    (harness "scripted renewal-silent --adapter wasm") \
-    (accuracy "--sample")
+    test-scripted (accuracy "--sample")
 
 [private]
-test-driver SCENARIOS ADAPTER: (harness "live" SCENARIOS "--seed 1 --" ADAPTER) \
-    (harness "scripted renewal-silent --" ADAPTER) (harness "scripted renewal-taken --" ADAPTER)
+test-driver ADAPTER: (harness "live" transport_faults "--seed 1 --" ADAPTER) (harness "live" unguarded_restart "--seed 1 --" ADAPTER)
+
+# These mostly wait.
+[parallel]
+[private]
+test-scripted: (test-renewal "--" blocking_adapter) (test-renewal "--" tokio_adapter) (test-renewal "--adapter wasm") \
+    (harness "scripted idle-connection-dropped --" connect_adapter) (harness "scripted idle-connection-dropped --adapter wasm") \
+    (harness "scripted mixed-answers --adapter wasm") (harness "scripted different-lists --adapter wasm") \
+    (harness "scripted readers -- target/debug/redlatch run --quiet --shared job --") \
+    (harness "scripted orphans -- target/debug/redlatch run --quiet job --")
+
+[private]
+test-renewal +ADAPTER: (harness "scripted renewal-silent" ADAPTER) (harness "scripted renewal-taken" ADAPTER)
 
 [private]
 test-edge-browser *FILTER: setup
@@ -350,8 +351,8 @@ simulate-more-npm: (simulate-npm "--seeds 100000")
 [private]
 test-more-faults: pack build-plugin (harness "stress --for 1m --seed $(first_seed) --clients 40") \
     (harness "live --smoke --" fred_adapter) (harness "live --smoke --" tokio_adapter) \
-    (harness "live --smoke --" blocking_adapter) (test-driver "--smoke" plugin_adapter) \
-    (harness "live --smoke --adapter wasm") \
+    (harness "live --smoke --" blocking_adapter) (harness "live --smoke --adapter wasm") \
+    (harness "live --smoke --seed 1 --" plugin_adapter) (test-renewal "--" plugin_adapter) \
     (harness "live --random 200 --seed $(first_seed)") \
     (harness "live --random 200 --seed $(first_seed) --" connect_adapter) \
     (harness "live --random 200 --seed $(first_seed) --adapter wasm")

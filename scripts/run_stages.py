@@ -57,6 +57,7 @@ CARGO_OUTPUT = re.compile(r"^---- (\S+) .*stdout ----$")
 MAX_REASON_LINES = 12
 # The simulator prints a row for each profile, whatever its verdict.
 PROFILE = re.compile(r"^[a-z]+ +\d+ +\d+ ")
+CORES = os.cpu_count() or 1
 BEGUN = time.monotonic()
 PRINTING = threading.Lock()
 
@@ -196,9 +197,10 @@ def main() -> None:
     # A whole run builds everything once, and a single stage runs again after each edit.
     if choice in groups:
         os.environ.setdefault("CARGO_INCREMENTAL", "0")
+        os.environ.setdefault("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")
     if choice == "rest" or choice.removeprefix("job:") in GATE_JOBS:
         os.environ["REDLATCH_SAMPLE"] = "1"
-    threads = (2 if "prepare" in wanted else 4) * (os.cpu_count() or 1)
+    threads = (2 if "prepare" in wanted else 4) * CORES
     os.environ.setdefault("RUST_TEST_THREADS", str(threads))
 
     # Ctrl-C reaches the running commands by itself, and no thread may start another.
@@ -218,7 +220,14 @@ def run_all(run: Callable[[str], Result], stages: list[str]) -> list[Result]:
     def may_begin(stage: str) -> bool:
         needs = STAGES[stage].needs.split()
         has_needs = all(it in results and not results[it].has_failed for it in needs)
-        return has_needs and all(may_overlap(stage, other) for other in running.values())
+        # With more tests of `test-rest` at a time, each would get too little of a processor.
+        tests = [
+            it for it in [stage, *running.values()] if it in REST and REST[it].kind == Kind.TEST
+        ]
+        has_room = len(tests) <= CORES + 2
+        return (
+            has_needs and has_room and all(may_overlap(stage, other) for other in running.values())
+        )
 
     with ThreadPoolExecutor(len(stages)) as pool:
         while True:

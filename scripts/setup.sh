@@ -181,29 +181,11 @@ setup_python() {
 
 # The lock clients that the tests of the live harness put under test; `redlatch-harness adapter
 # install` has the others.
-tested_adapters="plain rslock toy"
-
-has_adapters() {
-    local name
-    for name in $tested_adapters; do
-        [ -f "target/adapters/$name/installed" ] || return 1
-        [ -z "$(find "harness/adapters/$name" harness/adapters/src harness/src/live/adapter/serve.rs Cargo.lock \
-            -type f -newer "target/adapters/$name/installed")" ] || return 1
-    done
-}
-
 setup_adapters() {
-    local name
-    if has_adapters; then return; fi
-    say "setup: lock clients to test: $tested_adapters (a few minutes, once)"
     wait
-    # shellcheck disable=SC2086 # a list of words
-    if scripts/commands.sh >&2 &&
-        target/debug/redlatch-harness adapter install $tested_adapters >&2; then
-        for name in $tested_adapters; do touch "target/adapters/$name/installed"; done
-    fi
-    has_adapters || miss "the adapters $tested_adapters" "the live harness tests them, and its tests need them" \
-        "the message above says why they could not be installed"
+    { scripts/commands.sh && target/debug/redlatch-harness adapter install plain rslock toy; } >&2 ||
+        miss "the adapters plain, rslock and toy" "the live harness tests them, and its tests need them" \
+            "the message above says why they could not be installed"
 }
 
 # has_npm NAME FOLDER PACKAGE: the npm packages of FOLDER are in target/tools/NAME, PACKAGE among

@@ -102,7 +102,7 @@ UNOPTIMIZED += [f"--config=profile.dev.package.{it}.opt-level=0" for it in OPTIM
 # Part of the name of each test in Rust that only the nightly runs.
 NIGHTLY_MODULE = "nightly::"
 # The test programs that run the live harness, and those that only compute.
-LIVE_PROGRAMS = {"faults", "live", "live_nodes", "live_runs", "service", "smoke"}
+LIVE_PROGRAMS = {"faults", "live", "live_runs", "service"}
 SIMULATED_PROGRAMS = {
     "client",
     "endings",
@@ -137,10 +137,10 @@ REST = {
     "units": Stage("the unit tests of the libraries", BUILT, Kind.BUILD),
     "other-rust": Stage("all other tests in Rust", BUILT),
     "other-npm": Stage("the npm package in every runtime", "prepare"),
+    "test-promises": Stage("the last release, stored data, and rustdoc", "build-promises"),
     "test-edge": Stage("edge Rust in Node, also with Webdis", "build-edge"),
     "test-sockets": Stage("edge Rust over TCP in workerd", "build-edge"),
     "test-conformance": Stage("one table of behaviour with all clients", "build-edge"),
-    "test-promises": Stage("the last release, stored data, and rustdoc", "build-promises"),
     "failovers": Stage("some failovers of each topology", "prepare"),
     "test-services": Stage("the command below a service manager", "prepare"),
     "test-plugin": Stage("a lock of the plug-in in wasmtime", "prepare"),
@@ -264,15 +264,20 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
         yield [*CARGO_TEST, "--quiet", "--no-run", *other_tests()]
     elif stage == "units":
         yield ["cargo", "test", "--locked", "--no-fail-fast", "--lib", *UNOPTIMIZED]
-        yield [*CARGO_TEST, "--lib", *(f"--exclude={it}" for it in OPTIMIZED.split())]
+        yield [
+            *CARGO_TEST,
+            "--lib",
+            *(f"--exclude={it}" for it in f"{OPTIMIZED} {PACKAGES}".split()),
+        ]
     elif stage in ("other-rust", "live-rust", "simulated-rust"):
         chosen = [flag for flag in other_tests() if stage_of(flag) == stage]
         yield [*CARGO_TEST, *chosen, "--", "--include-ignored", f"--skip={NIGHTLY_MODULE}"]
-        if stage == "live-rust":
+        if stage == "other-rust":
             yield [*CARGO_TEST, "--doc"]
     elif stage == "test-harness":
         yield [HARNESS, "bugs"]
         yield [*CARGO_TEST, "--tests", "--", "--ignored", NIGHTLY_MODULE]
+        yield [*CARGO_TEST, "--lib"]
     elif stage == "other-seeds":
         yield ["scripts/sim-npm.sh", "--seeds=1500"]
         for file in sorted(ROOT.glob("tests/simulation/*.test.js")):

@@ -69,7 +69,8 @@ def build_release() -> Libraries:
         f"--config=profile.dev.package.{it}.opt-level=0"
         for it in ("redlatch", "redlatch-core", "redlatch-node")
     ]
-    return Libraries(tree, "--bin=redlatch", "--example=empty", *folders, *unoptimized)
+    as_today = '--config=profile.dev.package."*".codegen-units=1'
+    return Libraries(tree, "--bin=redlatch", "--example=empty", as_today, *folders, *unoptimized)
 
 
 def build_cli() -> Path:
