@@ -229,7 +229,7 @@ async fn the_recipes_run() {
     cluster.freed("lock:scheduler").await;
 }
 
-/// `just check-edge`, a stage of the gate, builds the example for wasm.
+/// `just check-edge`, a stage of the gate, type-checks the example for wasm.
 #[test]
 fn the_page_on_edge_rust_shows_its_example() {
     let quick_start = include_str!("../../examples/worker-rs/examples/quick_start.rs");

@@ -82,6 +82,13 @@ impl Cluster {
         !self.owner_of(resource).iter().any(|owner| matches!(owner, Owner::Token(_)))
     }
 
+    /// Like [`is_free`](Self::is_free), but does not wait for commands in flight. It shows that the
+    /// client has waited for them. All nodes must be responsive.
+    #[must_use]
+    pub fn is_already_free(&self, resource: &str) -> bool {
+        self.iter().all(|server| server.place.query(&["EXISTS", resource]) == Ok(false))
+    }
+
     /// Awaits an acquire that must succeed, and waits until the lock is [taken](Self::taken).
     pub async fn granted(&self, acquire: impl Future<Output = Result<Guard, Error>>) -> Guard {
         let guard = timeout(PATIENCE, acquire).await.expect("it ends").expect("a free lock");

@@ -28,7 +28,7 @@ pub struct RedisServer {
     process: Arc<Mutex<Process>>,
     pub(crate) routes: Routes,
     // Dropped last, so that the process exits before its directory is removed.
-    place: Place,
+    pub(crate) place: Place,
 }
 
 /// The holder of a resource on one node.

@@ -70,8 +70,8 @@ pub fn enter<T>(environment: Arc<dyn Environment>, f: impl FnOnce() -> T) -> T {
 #[doc(hidden)]
 pub static COMMAND_WATCHER: OnceLock<CommandWatcher> = OnceLock::new();
 
-/// Is called with a node's address and the client's runtime when a lock has a command for that
-/// node. The client drops the result when the command has completed.
+/// Is called with a node's address and the client's runtime when a lock has a command for one of
+/// several nodes. The client drops the result when the command has completed.
 #[cfg(feature = "clock-faults")]
 type CommandWatcher = fn(String, &tokio::runtime::Handle) -> Box<dyn Send + Sync>;
 

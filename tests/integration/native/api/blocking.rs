@@ -79,7 +79,7 @@ fn work_that_outlasts_its_lock_is_told_so() {
     assert_eq!(error.loss(), Some(Loss::MaxHold));
     assert!(error.to_string().starts_with("lock job was lost: "), "{error}");
     redlatch.shutdown_within(PATIENCE);
-    assert!(cluster.is_free("job"), "shutdown waits for releases");
+    assert!(cluster.is_already_free("job"), "shutdown waits for releases");
 }
 
 #[test]

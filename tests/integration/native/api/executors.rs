@@ -36,7 +36,7 @@ fn no_executor_is_needed() {
         round_trip(&redlatch, "job").await;
         redlatch.shutdown_within(PATIENCE).await;
     });
-    assert!(cluster.is_free("job"));
+    assert!(cluster.is_already_free("job"));
 }
 
 #[test]

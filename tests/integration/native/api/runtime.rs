@@ -57,7 +57,7 @@ fn shutdown_waits_for_what_the_runtime_has_to_release() {
     // The caller is on no runtime at all.
     drop(pollster::block_on(redlatch.acquire("job", endless())).expect("a lock"));
     pollster::block_on(redlatch.shutdown_within(PATIENCE));
-    assert!(cluster.is_free("job"));
+    assert!(cluster.is_already_free("job"));
 }
 
 #[test]
