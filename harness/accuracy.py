@@ -208,8 +208,15 @@ EDITS = {
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
 JOBS, BUSY_JOBS = 2, 4
 # The sample always seeks these bugs. The other bugs that suit it, and the styles, take turns.
-ALWAYS_SAMPLED = ["get-then-delete", "one-server watches no-watch", "one-server dies"]
-ALWAYS_SAMPLED += ["in-extension one-node"]
+ALWAYS_SAMPLED = [
+    "get-then-delete",
+    "no-wait",
+    "one-server watches get-del",
+    "one-server gives-in",
+    "one-server counts-the-wait",
+    "one-server extends renews brings-back",
+    "one-server one-token reenters",
+]
 BASE_SEED = int(os.environ.get("REDLATCH_BASE_SEED") or 0)
 # The sample repeats a run that has proved nothing, up to this many runs in all.
 MAX_RUNS = 4
@@ -448,6 +455,7 @@ def sample_bugs(bugs: list[tuple[str, str, tuple[str, ...], str]]) -> list[int]:
     """Returns the indexes of some bugs that the commands show, however busy the machine is."""
     sure = [at for at, bug in enumerate(bugs) if bug[2][0].startswith(SURE)]
     always = [at for at in sure if bugs[at][0] in ALWAYS_SAMPLED]
+    assert len(always) == len(ALWAYS_SAMPLED), "each name is that of one bug"
     # `canaries.rs` looks for `delete-any`.
     others = [at for at in sure if at not in always and bugs[at][0] != "delete-any"]
     return [others[BASE_SEED % len(others)], *always]

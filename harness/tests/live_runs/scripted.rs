@@ -4,6 +4,7 @@ use std::thread;
 
 use redlatch_harness::internal::scripted;
 use redlatch_harness::live::adapter::AdapterCommand;
+use redlatch_harness::live::run::RunError;
 use tempfile::NamedTempFile;
 use tokio::runtime::Runtime;
 
@@ -103,7 +104,7 @@ fn assert_verdicts(cases: &[(&str, AdapterCommand, bool)]) {
 /// Returns how the client breaks the rule, if it does.
 fn violation(rule: &str, client: &AdapterCommand) -> Option<String> {
     let run = |_| Runtime::new().expect("a runtime").block_on(scripted::run(rule, client));
-    first_conclusive(run, Result::is_ok).expect(rule)
+    first_conclusive(run, |result| !matches!(result, Err(RunError::Plan(_)))).expect(rule)
 }
 
 fn lock_file() -> NamedTempFile {
