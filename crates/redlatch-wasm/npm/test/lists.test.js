@@ -63,7 +63,7 @@ const clientOf = (kind) => async (nodes) =>
     new Redlatch(await nodesOf(kind, nodes)).tryAcquire("job", 60_000, patience).then((lock) => lock.fence > 0, ifContended);
 const clients = {
     ...Object.fromEntries(["ioredis", "node-redis with Buffers", "HTTP"].map((kind) => [kind, clientOf(kind)])),
-    "the drop-in": (nodes) => new Redlock(nodes.map(redis), { retryCount: 0 }).acquire(["job"], 60_000).then(() => true, ifContended),
+    "the drop-in": (nodes) => new Redlock(nodes.map((node) => io(node)), { retryCount: 0 }).acquire(["job"], 60_000).then(() => true, ifContended),
     async "the command"(nodes) {
         const { code, log } = await command(nodes, "acquire", "--ttl=1m", "--wait=0s", "job");
         if (code !== 0) assert.match(log, /lock job is held by /);
@@ -225,7 +225,7 @@ for (const isLoaded of [true, false]) {
             await lock.release();
         }
         if (!isLoaded) return;
-        await new Redlock([0, 1, 2].map(redis)).using(["job"], 60_000, () => {});
+        await new Redlock([io(0), io(1), io(2)]).using(["job"], 60_000, () => {});
         const twice = [ioredis(io(0), "a"), { ...ioredis(io(0), "b"), address: "alias:1" }, ioredis(io(1))];
         await assert.rejects(new Redlatch(twice).acquire("twice", 60_000, patience), /a is the same server as b/);
     });
