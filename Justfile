@@ -12,7 +12,7 @@ node_test := "node --test --test-reporter=./tests/kit/reporter.js"
 wasi_example := "--locked --target $wasi_target --manifest-path examples/wasi/Cargo.toml --target-dir target/wasi"
 
 unguarded_restart := "--no-restart-guard --scenario restart-without-data --nodes 3"
-transport_faults := "--scenario $(echo late-reply calm scripts-flushed reset-after-request node-hung | xargs -n 1 | sample 2)"
+transport_faults := "calm late-reply node-hung scripts-flushed reset-after-request"
 connect_adapter := "env NODE_PATH=target/npm/fresh/node_modules:target/npm/node_modules node harness/adapters/wasm/adapter.cjs --connect"
 fred_adapter := "target/debug/examples/fred_adapter"
 blocking_adapter := "target/debug/examples/blocking_adapter"
@@ -299,17 +299,18 @@ simulate: (sim "--first $(first_seed) --seeds 1500") (sim "--shared --first $(fi
 # `connect`. So they get the faults of a transport here, and the smoke run at night, with the plug-in.
 [private]
 test-faults: (harness "stress --for 10s --seed 1 --clients 40") \
-    (harness "live --smoke --scenario $(target/debug/redlatch-harness live --list | grep -o '^[a-z-]*' | sample 3) --seed 1 --" connect_adapter) \
+    (harness "live --smoke --scenario calm $(sample 3 0 $(target/debug/redlatch-harness live --list | grep -oP '^(?!calm)\\S+')) --seed 1 --" connect_adapter) \
     (harness "live" unguarded_restart "--seed 1 --" connect_adapter) \
-    (harness "live" transport_faults "--seed 1 --adapter wasm") \
-    (harness "live" transport_faults "--seed 1 --" fred_adapter) \
-    (test-driver blocking_adapter) (test-driver tokio_adapter) \
+    (harness "live" unguarded_restart "--seed 1 --" blocking_adapter) \
+    (harness "live" unguarded_restart "--seed 1 --" tokio_adapter) \
+    (test-transport "0" "--adapter wasm") (test-transport "1" "--" fred_adapter) \
+    (test-transport "0" "--" blocking_adapter) (test-transport "1" "--" tokio_adapter) \
     (harness "live --scenario calm,late-reply,scripts-flushed --seed 1 -- target/debug/examples/request_adapter") \
     (harness "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service -- --ignored no_item") \
     test-scripted (accuracy "--sample")
 
 [private]
-test-driver ADAPTER: (harness "live" transport_faults "--seed 1 --" ADAPTER) (harness "live" unguarded_restart "--seed 1 --" ADAPTER)
+test-transport TURN +ADAPTER: (harness "live --scenario $(sample 2" TURN transport_faults ") --seed 1" ADAPTER)
 
 # These mostly wait.
 [parallel]

@@ -38,8 +38,8 @@ fi
 # The first seed of the base seed, as in tests/simulation/seed.rs.
 first_seed() { echo "$((10#$base_seed * 1000000))"; }
 
-# sample COUNT: passes on each line. With REDLATCH_SAMPLE, the base seed chooses one in COUNT.
-sample() { awk -v count="${REDLATCH_SAMPLE:+$1}" -v base="$base_seed" '!count || (NR + base) % count == 0'; }
+# sample COUNT TURN WORD…: prints the words. With REDLATCH_SAMPLE, one in COUNT, by TURN and seed.
+sample() { printf '%s\n' "${@:3}" | awk -v n="${REDLATCH_SAMPLE:+$1}" "!n || (NR + $2 + $base_seed) % n == 0"; }
 
 # The version of wasm-bindgen in the lock file; its tools work with no other.
 wasm_bindgen_version() { sed -n '/^name = "wasm-bindgen"$/{n;s/^version = "\(.*\)"$/\1/p;}' Cargo.lock; }
