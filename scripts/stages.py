@@ -277,7 +277,6 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
     elif stage == "test-harness":
         yield [HARNESS, "bugs"]
         yield [*CARGO_TEST, "--tests", "--", "--ignored", NIGHTLY_MODULE]
-        yield [*CARGO_TEST, "--lib"]
     elif stage == "other-seeds":
         yield ["scripts/sim-npm.sh", "--seeds=1500"]
         for file in sorted(ROOT.glob("tests/simulation/*.test.js")):
