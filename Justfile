@@ -47,10 +47,6 @@ test-stage STAGE TEST="":
 test-job JOB:
     @{{ stages }} {{ quote("job:" + JOB) }}
 
-# Test all that needs only Rust, as `cargo test` does
-test-quick:
-    cargo test --locked --quiet
-
 # Test the packed npm package in every runtime, e.g. `just test-npm redlock.test.js`
 test-npm *ARGS: prepare-npm
     node {{ npm }}/scripts/test.js --prepared {{ ARGS }}

@@ -28,7 +28,6 @@ can_install_packages() {
     [ "$(id -u)" = 0 ] || { has sudo && { [ -t 0 ] || sudo -n true 2>/dev/null; }; }
 }
 
-
 # Where harness/src/live/node/clock.rs looks for it.
 has_faketime() {
     local file

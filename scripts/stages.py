@@ -102,16 +102,8 @@ UNOPTIMIZED += [f"--config=profile.dev.package.{it}.opt-level=0" for it in OPTIM
 # Part of the name of each test in Rust that only the nightly runs.
 NIGHTLY_MODULE = "nightly::"
 # The test programs that run the live harness, and those that only compute.
-LIVE_PROGRAMS = {"faults", "live", "live_runs", "service"}
-SIMULATED_PROGRAMS = {
-    "client",
-    "endings",
-    "extensions",
-    "sim",
-    "virtual_time",
-    "worlds",
-    *SHORTENED,
-}
+LIVE_PROGRAMS = "faults live live_runs service"
+SIMULATED_PROGRAMS = "client embed endings extensions properties sim virtual_time worlds"
 
 # These stages filter tests, and test runners succeed if a filter matches nothing. So a stage fails
 # unless each of these is part of the name of a test that has passed.
@@ -329,9 +321,9 @@ def other_tests() -> Iterable[str]:
 def stage_of(flag: str) -> str:
     """Returns the stage that runs the tests of one of these arguments."""
     name = flag.removeprefix("--test=")
-    if name in LIVE_PROGRAMS:
+    if name in LIVE_PROGRAMS.split():
         return "live-rust"
-    return "simulated-rust" if name in SIMULATED_PROGRAMS else "other-rust"
+    return "simulated-rust" if name in SIMULATED_PROGRAMS.split() else "other-rust"
 
 
 if __name__ == "__main__":
