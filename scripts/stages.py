@@ -256,11 +256,8 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
         yield [*CARGO_TEST, "--quiet", "--no-run", *other_tests()]
     elif stage == "units":
         yield ["cargo", "test", "--locked", "--no-fail-fast", "--lib", *UNOPTIMIZED]
-        yield [
-            *CARGO_TEST,
-            "--lib",
-            *(f"--exclude={it}" for it in f"{OPTIMIZED} {PACKAGES}".split()),
-        ]
+        # Excluding more would change the features of dependencies, and compile them again.
+        yield [*CARGO_TEST, "--lib", *(f"--exclude={it}" for it in OPTIMIZED.split())]
     elif stage in ("other-rust", "live-rust", "simulated-rust"):
         chosen = [flag for flag in other_tests() if stage_of(flag) == stage]
         yield [*CARGO_TEST, *chosen, "--", "--include-ignored", f"--skip={NIGHTLY_MODULE}"]
