@@ -102,7 +102,7 @@ test-seeds: simulate-npm
 test-load-map $REDLATCH_LOAD_MAP="all" $REDLATCH_LOAD_ORACLE="400": (simulate-npm "--seeds=1")
     cargo test --locked --profile quick --no-fail-fast \
         -p redlatch -p redlatch-simulator -p redlatch-wasm --features redlatch/clock-faults,redlatch-simulator/client \
-        --test virtual_time --test worlds --test client -- load_map fixed_window --nocapture
+        --test virtual_time --test worlds --test client -- load_map oracles_reference --nocapture
     node tests/simulation/load.test.js
 
 # Run what is too slow for every commit: larger models, a million seeds, containers, a release

@@ -1,12 +1,13 @@
 // The load map and its oracle for the npm package, with ioredis. `load_map` has the plans and the
 // verdicts.
 import assert from "node:assert/strict";
+import { EventEmitter } from "node:events";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import { FRESH } from "../kit/paths.js";
 import { bytes, createNodes, model } from "./node.js";
 import { firstSeed, howToRepeat } from "./seed.js";
-import { at, imitate, run, sleep, world } from "./world.js";
+import { at, compute, imitate, run, sleep, wallClock, world } from "./world.js";
 
 const write = (text) => bytes(text.length).latin1Write(text);
 const read = (length) => JSON.parse(bytes(length).latin1Slice());
@@ -36,7 +37,7 @@ function nextInFixedWindow(firsts, retries, queuedFirsts, queuedRetries) {
     return mayBegin ? 1 : 0;
 }
 
-const { Redlatch, ioredis } = createRequire(`${FRESH}/`)("redlatch");
+const { Redlatch, ioredis, once } = createRequire(`${FRESH}/`)("redlatch");
 
 // This runs outside of `test`, whose async hooks would take a third of the time.
 imitate("node");
@@ -47,7 +48,7 @@ test("the client passes the load map", () => {
     assert.deepEqual(failedCells, [], howToRepeat(`node ${process.argv[1]}`));
 });
 
-test("the client fails no more calls than with a fixed window", () => {
+test("the client fails no more calls than the oracle's reference", () => {
     assert.deepEqual(failedSituations, [], howToRepeat(`node ${process.argv[1]}`));
 });
 
@@ -55,7 +56,7 @@ async function runSuite(start, selection = "") {
     write(selection);
     start(firstSeed);
     for (let plan = read(model.next_plan()); plan; plan = read(model.next_plan())) {
-        hasFixedWindow = plan.hasFixedWindow;
+        hasFixedWindow = plan.isReference;
         assert.ok(await run(firstSeed, () => runPlan(plan)), "a call hangs");
         console.log(read(model.judge_plan()));
     }
@@ -63,7 +64,10 @@ async function runSuite(start, selection = "") {
 }
 
 async function runPlan(plan) {
-    const client = new Redlatch(createNodes(plan).map((node) => ioredis(connection(node))));
+    // Without subscriptions, waiters poll, as they do in the other worlds.
+    const nodes = createNodes(plan).map((node) => ({ ...ioredis(connection(node)), subscribe: undefined }));
+    const client = new Redlatch(nodes);
+    for (const [start, end] of plan.stalls) at(start, () => compute(Math.max(end - world.now, 0)));
 
     const calls = [];
     for (const [number, [startsAt, ...rest]] of plan.calls.entries()) {
@@ -73,17 +77,20 @@ async function runPlan(plan) {
     await Promise.all(calls);
 }
 
-async function call(client, { deadline, end }, number, [caller, name, shared, ttl, wait]) {
+async function call(client, { deadline, end, nodeTimeout }, number, [caller, stays, isJob, name, shared, ttl, wait]) {
     const controller = caller === "Impatient" ? new AbortController() : undefined;
     const timer = controller && setTimeout(() => controller.abort(), deadline);
 
     let grantedAt;
     const work = async () => {
         grantedAt = world.now;
-        if (caller === "Holder") await sleep(end - world.now);
+        if (stays) await sleep(end - world.now);
     };
-    const result = client.using(`order:${name}`, ttl, { wait, shared, signal: controller?.signal }, work);
-    const isOk = await result.then(() => true, () => caller === "Impatient" && grantedAt !== undefined);
+    const options = { wait, nodeTimeout: nodeTimeout ?? undefined };
+    const result = isJob
+        ? once(client, "order", name, ttl, options, work)
+        : client.using(`order:${name}`, ttl, { ...options, shared, signal: controller?.signal }, work);
+    const isOk = await result.then(() => grantedAt !== undefined, () => caller === "Impatient" && grantedAt !== undefined);
 
     clearTimeout(timer);
     model.note_outcome(number, grantedAt ?? world.now, isOk);
@@ -94,13 +101,23 @@ function connection(node) {
     const call = (name, ...rest) => new Promise((resolve, reject) => {
         const args = [name.toUpperCase(), ...rest];
         write(args.join("\0"));
-        const { runsAt, repliesAt, error } = read(model.transmit(node.index, world.now));
+        const { runsAt, repliesAt, error, runId } = read(model.transmit(node.index, world.now));
+        if (runId) {
+            model.restart(node.index, wallClock(runsAt), runId);
+            client.stream = createSocket();
+        }
 
         const reply = error ? { error } : node.execute(args, undefined, runsAt);
         at(repliesAt, () => (reply?.error ? reject(new Error(reply.error)) : resolve(reply)));
     });
-    // Without `duplicate`, waiters poll, as they do in the other worlds.
-    const client = Object.assign(node.connect(), { call });
-    delete client.duplicate;
+
+    // These parts of ioredis show the package a new connection, on which it reads `INFO`.
+    const info = (section) => call("INFO", section);
+    const parts = { status: "ready", commandQueue: [], stream: createSocket(), info };
+    const client = Object.assign(node.connect(), { call, ...parts });
     return client;
+}
+
+function createSocket() {
+    return Object.assign(new EventEmitter(), { writable: true, cork() {}, uncork() {} });
 }

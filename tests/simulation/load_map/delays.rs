@@ -1,7 +1,8 @@
-//! Delays that the client's load does not cause. Each is a function of the time alone, so that two
-//! runs meet the same delays, whenever they send their commands.
+//! Delays that the link's bandwidth does not cause. Except for the CPU's cost, each is a function of
+//! the time alone, so that two runs meet the same delays, whenever they send their commands.
 
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 #[derive(Clone, Default)]
@@ -11,9 +12,10 @@ pub(super) struct Delays {
     pub(super) distance: Duration,
     /// These add up, and lengthen the round trip.
     pub(super) waves: Vec<Wave>,
-    /// The client stands still at the start of each period, and neither starts a call, nor sends a
-    /// command, nor reads a reply.
+    /// The client's process stands still at the start of each period, and its timers with it.
     pub(super) stalls: Option<Wave>,
+    /// The CPU time that the client needs for each command, to whichever node.
+    pub(super) cost: Duration,
 }
 
 /// A delay that is drawn anew for each period.
@@ -36,6 +38,13 @@ impl Delays {
         let (start, length) = stalls.at(at, self.seed);
         at.max(start + length)
     }
+
+    /// Returns the client's stalls that begin before `end`.
+    pub(super) fn stalls_before(&self, end: Duration) -> Vec<Range<Duration>> {
+        let Some(stalls) = self.stalls else { return Vec::new() };
+        let starts = (0..).map(|number| stalls.period * number).take_while(|at| *at < end);
+        starts.map(|at| at..self.after_stall(at)).collect()
+    }
 }
 
 impl Wave {
@@ -57,6 +66,9 @@ impl fmt::Display for Delays {
         }
         if let Some(Wave { period, longest }) = self.stalls {
             write!(f, ", a stall of up to {longest:?} each {period:?}")?;
+        }
+        if !self.cost.is_zero() {
+            write!(f, ", {:?} for each command", self.cost)?;
         }
         Ok(())
     }

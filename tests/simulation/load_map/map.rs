@@ -332,8 +332,8 @@ impl Verdict {
 
             verdict.failed += 1;
             match caller {
-                Caller::Holder => verdict.lost_locks += 1,
-                Caller::Patient => verdict.failed_patient_calls += 1,
+                Caller::Holder | Caller::LongJob => verdict.lost_locks += 1,
+                Caller::Patient | Caller::ShortJob => verdict.failed_patient_calls += 1,
                 Caller::Impatient | Caller::Hurried | Caller::NotWaiting => {
                     verdict.back_after = verdict.back_after.max(at.saturating_sub(fault_end));
                 }

@@ -16,7 +16,7 @@ use self::map::Map;
 pub(crate) use self::network::*;
 use self::oracle::Oracle;
 use self::plan::Suite;
-pub(crate) use self::plan::{CALL_TTL, Call, Caller, HOLDER_TTL, Outcome, Plan};
+pub(crate) use self::plan::{Call, Caller, Outcome, Plan};
 
 /// Runs the selected cells with `run`, which returns the outcome of each call of a plan.
 pub(crate) fn check_map(seed: u64, run: impl Fn(Plan) -> Vec<Outcome>) {
@@ -30,7 +30,7 @@ pub(crate) fn check_oracle(seed: u64, run: impl Fn(Plan) -> Vec<Outcome>) {
 
 fn check(mut suite: impl Suite, run: impl Fn(Plan) -> Vec<Outcome>) {
     while let Some(plan) = suite.plan() {
-        fixed_window::set(plan.has_fixed_window);
+        fixed_window::set(plan.is_reference);
         println!("{}", suite.judge(&run(plan)));
     }
 

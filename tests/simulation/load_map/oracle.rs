@@ -1,8 +1,9 @@
-//! The oracle: admission control must not fail calls that succeed without it.
+//! The oracle: timeouts and admission control must not fail calls that succeed without them.
 //!
-//! A seed draws situations, and each runs twice: first with a window that is fixed at its maximum
-//! and a FIFO queue, then with the policy. Wherever the first run fails no call and loses no lock,
-//! the second may fail at most 1 call in 200, and lose no lock.
+//! A seed draws situations, and each runs twice. The *reference* goes first: like node-redlock, it
+//! never times out a node, and its queue is FIFO, behind a window that is fixed at its maximum.
+//! Wherever the reference fails no call and loses no lock, the real client may fail at most 1 call
+//! in 200, and lose no lock.
 //!
 //! `REDLATCH_LOAD_ORACLE` selects the situations: `300` runs that many, and `#17` only that one.
 //! By default, a test runs a sample.
@@ -15,14 +16,14 @@ use fastrand::Rng;
 use redlatch_core::internal::load::MAX_ATTEMPTS_IN_FLIGHT;
 
 use super::delays::{Delays, Wave};
-use super::network::{Link, Network};
+use super::network::{Fault, Link, Network};
 use super::plan::{Caller, Names, Outcome, Plan, Suite, arrivals, pick};
 
 /// The sample ends after this many comparisons. It needs about twice as many situations.
 const SAMPLE: usize = 5;
 const MAX_SITUATIONS_IN_SAMPLE: u64 = 40;
 const MIN_CALLS: u32 = 2_000;
-/// The policy may fail one call in this many.
+/// The real client may fail one call in this many.
 const TOLERANCE: usize = 200;
 /// Round trips reach this length, which leaves a tenth of the node timeout.
 const MAX_TRIP_MS: u64 = 450;
@@ -30,12 +31,16 @@ const MAX_TRIP_MS: u64 = 450;
 const START: Duration = Duration::from_secs(3);
 /// Higher rates would only make the runs slow.
 const MAX_RATE: f64 = 2_500.0;
+/// So would more locks in the background.
+const MAX_BACKGROUND: u32 = 1_000;
+/// The calls continue for this long after an outage, to show whether the client has recovered.
+const AFTER_OUTAGE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Oracle {
     seed: u64,
     /// The numbers of the remaining situations.
     numbers: Range<u64>,
-    /// Whether the current situation has passed with the fixed window.
+    /// Whether the current situation has passed with the reference.
     is_feasible: bool,
     drawn: usize,
     compared: usize,
@@ -50,6 +55,22 @@ struct Situation {
     names: Names,
     /// Successive calls cycle through these.
     callers: &'static [Caller],
+    background: Option<Background>,
+    outage: Option<Outage>,
+}
+
+/// Locks or jobs that begin before the load, and last until its end.
+#[derive(Clone, Copy, Debug)]
+struct Background {
+    caller: Caller,
+    count: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    fault: Fault,
+    at: Duration,
+    nodes: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -83,9 +104,9 @@ impl Oracle {
 
 impl Suite for Oracle {
     fn plan(&self) -> Option<Plan> {
-        let has_fixed_window = !self.is_feasible;
+        let is_reference = !self.is_feasible;
         let has_more = !self.numbers.is_empty() && self.compared < self.max_compared;
-        has_more.then(|| Plan { has_fixed_window, ..self.situation().plan() })
+        has_more.then(|| Plan { is_reference, ..self.situation().plan() })
     }
 
     fn judge(&mut self, outcomes: &[Outcome]) -> String {
@@ -94,13 +115,13 @@ impl Suite for Oracle {
         assert_eq!(calls.len(), outcomes.len());
 
         let failed = || calls.iter().zip(outcomes).filter(|(_, outcome)| !outcome.is_ok);
-        let lost = failed().filter(|(call, _)| call.caller == Caller::Holder).count();
+        let lost = failed().filter(|(call, _)| call.caller.stays()).count();
         let failed = failed().count();
 
         let is_comparison = self.is_feasible;
         let has_passed = lost == 0 && failed * TOLERANCE <= calls.len();
         let verdict = match (is_comparison, has_passed) {
-            (false, _) => "fixed window",
+            (false, _) => "reference",
             (true, true) => "ok",
             (true, false) => "FAILED",
         };
@@ -123,7 +144,7 @@ impl Suite for Oracle {
         let mut failures = self.failures.clone();
         if self.compared < self.drawn / 8 {
             let Self { compared, drawn, .. } = self;
-            failures.push(format!("the fixed window passed only {compared} of {drawn} situations"));
+            failures.push(format!("the reference passed only {compared} of {drawn} situations"));
         }
         failures
     }
@@ -131,7 +152,7 @@ impl Suite for Oracle {
 
 impl Situation {
     fn draw(random: &mut Rng) -> Self {
-        use Caller::{Hurried, Impatient, Patient};
+        use Caller::{Hurried, Impatient, Patient, ShortJob};
 
         let trip_ms = pick(random, &[1, 5, 30, 80, 150, 250, 300]);
         let link = Link {
@@ -140,29 +161,69 @@ impl Situation {
             bytes_per_second: pick(random, &[100_000, 200_000, 1_000_000, 100_000_000]),
         };
         let delays = draw_delays(random, link.nodes, MAX_TRIP_MS - trip_ms);
-        let load = Load::draw(random, capacity(link, &delays));
 
         let hot = Names::Hot(Duration::from_millis(random.u64(200..2_000)));
         let names = pick(random, &[Names::Distinct, Names::Distinct, hot, Names::Readers]);
-        let callers: [&[Caller]; 6] = [
+        let callers: [&[Caller]; 8] = [
             &[Impatient],
             &[Impatient],
             &[Hurried],
             &[Patient],
             &[Patient, Impatient],
             &[Patient, Hurried, Impatient],
+            &[ShortJob],
+            &[Patient, ShortJob],
         ];
-        Self { link, delays, load, names, callers: pick(random, &callers) }
+        let callers = pick(random, &callers);
+
+        let background_share = if random.bool() { 0.1 + 0.4 * random.f64() } else { 0.0 };
+        let background = Background::draw(random, background_share * throughput(link, &delays));
+        // A job has a third command.
+        let job_factor = if callers.contains(&ShortJob) { 2.0 / 3.0 } else { 1.0 };
+        let capacity = capacity(link, &delays) * (1.0 - background_share) * job_factor;
+
+        let load = Load::draw(random, capacity);
+        let outage = Outage::draw(random, link.nodes, callers);
+        Self { link, delays, load, names, callers, background, outage }
     }
 
     fn plan(&self) -> Plan {
-        let starts = self.load.starts();
+        let recovered_at = self.outage.map(|it| it.at + it.fault.length() + AFTER_OUTAGE);
+        let starts = self.load.starts(recovered_at.map_or(Duration::ZERO, |at| at - START));
         let end = starts.iter().max().map_or(START, |last| START + *last);
 
-        let starts = starts.into_iter().map(|at| self.delays.after_stall(START + at));
-        let calls = starts.zip(self.callers.iter().copied().cycle());
-        let network = Network::new(self.link, None).with_delays(self.delays.clone());
-        Plan::new(network, calls, self.names, end)
+        let load =
+            starts.into_iter().map(|at| START + at).zip(self.callers.iter().copied().cycle());
+        let calls = self.background.into_iter().flat_map(Background::calls).chain(load);
+        let calls = calls.map(|(at, caller)| (self.delays.after_stall(at), caller));
+
+        let network = Network::new(self.link, self.outage.map(|it| (it.fault, it.at)));
+        let network = network.striking(self.outage.map_or(0, |it| it.nodes));
+        Plan::new(network.with_delays(self.delays.clone()), calls, self.names, end)
+    }
+}
+
+impl Background {
+    /// Draws as many locks or jobs as send the commands of `calls_per_second` calls.
+    fn draw(random: &mut Rng, calls_per_second: f64) -> Option<Self> {
+        let (caller, interval) = pick(random, &[(Caller::Holder, 3.3), (Caller::LongJob, 5.0)]);
+        let count = ((2.0 * calls_per_second * interval) as u32).min(MAX_BACKGROUND);
+        (count > 0).then_some(Self { caller, count })
+    }
+
+    fn calls(self) -> impl Iterator<Item = (Duration, Caller)> {
+        (0..self.count).map(move |number| (START * number / self.count, self.caller))
+    }
+}
+
+impl Outage {
+    /// Draws an outage that is shorter than the wait of all `callers`, or that leaves a majority.
+    fn draw(random: &mut Rng, nodes: usize, callers: &[Caller]) -> Option<Self> {
+        let is_patient = callers.iter().all(|it| matches!(it, Caller::Patient | Caller::ShortJob));
+        let nodes = if is_patient && random.u32(..4) > 0 { nodes } else { nodes / 2 };
+        let fault = pick(random, &[Fault::Hang, Fault::Reboot]);
+        let at = START + Duration::from_millis(random.u64(1_000..5_000));
+        (random.u32(..3) > 0 && nodes > 0).then_some(Self { fault, at, nodes })
     }
 }
 
@@ -193,37 +254,47 @@ fn draw_delays(random: &mut Rng, nodes: usize, mut spare_ms: u64) -> Delays {
     let (period_ms, longest_ms) = pick(random, &[(200, 200), (1_000, 400), (4_000, 900)]);
     let [period, longest] = [period_ms, longest_ms].map(Duration::from_millis);
     delays.stalls = (random.u32(..4) == 0).then_some(Wave { period, longest });
+
+    // A command takes Node.js about 25 µs of a whole core.
+    delays.cost = Duration::from_micros(pick(random, &[0, 0, 0, 100, 500, 1_500]));
     delays
 }
 
-/// Estimates how many calls a second the link and a full window carry.
-fn capacity(link: Link, delays: &Delays) -> f64 {
+/// Estimates how many calls a second the link and the client's CPU carry.
+fn throughput(link: Link, delays: &Delays) -> f64 {
     /// An acquire and its release.
     const BYTES_PER_CALL: f64 = 480.0;
 
+    let of_cpu = 1.0 / (2.0 * link.nodes as f64 * delays.cost.as_secs_f64());
+    of_cpu.min(f64::from(link.bytes_per_second) / BYTES_PER_CALL)
+}
+
+/// Limits the [`throughput`] to what a full window carries.
+fn capacity(link: Link, delays: &Delays) -> f64 {
     let mean_wave: Duration = delays.waves.iter().map(|wave| wave.longest / 2).sum();
     let trip = link.round_trip + delays.distance + mean_wave;
     let of_window = f64::from(MAX_ATTEMPTS_IN_FLIGHT) / trip.as_secs_f64();
-    of_window.min(f64::from(link.bytes_per_second) / BYTES_PER_CALL)
+    of_window.min(throughput(link, delays))
 }
 
 impl Load {
-    /// Draws up to twice the `capacity`. Low loads are more likely, because the fixed window fails
+    /// Draws up to twice the `capacity`. Low loads are more likely, because the reference fails
     /// most of the high ones, which then show nothing.
     fn draw(random: &mut Rng, capacity: f64) -> Self {
         let share = 0.1 + 1.9 * random.f64().powi(3);
         let calls = (capacity * share).min(MAX_RATE) as u32;
 
         if random.u32(..3) == 0 {
-            Self::Bursts { calls: calls.max(100) }
+            // A burst takes the client up to four seconds.
+            Self::Bursts { calls: (calls * pick(random, &[1, 1, 2])).clamp(100, MAX_RATE as u32) }
         } else {
             let rise = Duration::from_secs(pick(random, &[0, 2, 4]));
             Self::Steady { per_second: calls.max(50), rise }
         }
     }
 
-    /// Returns when the calls start, after [`START`].
-    fn starts(self) -> Vec<Duration> {
+    /// Returns when the calls start, after [`START`]. They continue for at least `length`.
+    fn starts(self, length: Duration) -> Vec<Duration> {
         /// Long enough for a step, and for several phases.
         const MIN_LENGTH: Duration = Duration::from_secs(6);
         const BURST_INTERVAL: Duration = Duration::from_millis(4_700);
@@ -231,11 +302,13 @@ impl Load {
         match self {
             Self::Steady { per_second, rise } => {
                 let numbered = arrivals(per_second.into(), rise).zip(0..);
-                let is_needed = |(at, number): &_| *number < MIN_CALLS || *at < MIN_LENGTH;
+                let is_needed =
+                    |(at, number): &_| *number < MIN_CALLS || *at < length.max(MIN_LENGTH);
                 numbered.take_while(is_needed).map(|(at, _)| at).collect()
             }
             Self::Bursts { calls } => {
-                let count = MIN_CALLS.div_ceil(calls);
+                let count = length.div_duration_f64(BURST_INTERVAL).ceil() as u32;
+                let count = count.max(MIN_CALLS.div_ceil(calls));
                 let quiet = arrivals(2.0, Duration::ZERO);
                 let quiet = quiet.take_while(|at| *at < BURST_INTERVAL * count);
 
@@ -248,7 +321,14 @@ impl Load {
 
 impl fmt::Display for Situation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { link, delays, load, names, callers } = self;
-        write!(f, "{link}{delays}, {load:?}, {names:?}, {callers:?}")
+        let Self { link, delays, load, names, callers, background, outage } = self;
+        write!(f, "{link}{delays}, {load:?}, {names:?}, {callers:?}")?;
+        if let Some(Background { caller, count }) = background {
+            write!(f, ", {count} × {caller:?}")?;
+        }
+        if let Some(Outage { fault, at, nodes }) = outage {
+            write!(f, ", {fault:?} of {nodes} at {at:?}")?;
+        }
+        Ok(())
     }
 }

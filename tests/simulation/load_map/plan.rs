@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use super::network::Network;
 
-pub(crate) const CALL_TTL: Duration = Duration::from_secs(60);
-pub(crate) const HOLDER_TTL: Duration = Duration::from_secs(10);
-/// The default node timeout for both ttls.
+pub(super) const CALL_TTL: Duration = Duration::from_secs(60);
+const HOLDER_TTL: Duration = Duration::from_secs(10);
+const JOB_KEEP: Duration = Duration::from_hours(1);
+/// The default node timeout for all these ttls.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The usual [`Plan::deadline`].
 pub(super) const DEADLINE: Duration = Duration::from_secs(1);
@@ -40,8 +41,8 @@ pub(crate) struct Plan {
     /// How long [`Caller::Impatient`] and [`Caller::Hurried`] wait for their locks.
     pub(crate) deadline: Duration,
     pub(crate) end: Duration,
-    /// Whether the client runs with the oracle's window, instead of its policy.
-    pub(crate) has_fixed_window: bool,
+    /// Whether the client is the oracle's reference, with a fixed window and no node timeout.
+    pub(crate) is_reference: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +66,10 @@ pub(crate) enum Caller {
     NotWaiting,
     /// Renews its lock until [`Plan::end`].
     Holder,
+    /// Runs a job with `once`, which ends immediately.
+    ShortJob,
+    /// Runs a job with `once` until [`Plan::end`].
+    LongJob,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +108,7 @@ impl Plan {
         let mut hot_at = Duration::ZERO;
         let calls = starts.into_iter().zip(1..).map(|((at, caller), own_name)| {
             let (name, is_shared) = match names {
-                _ if caller == Caller::Holder => (own_name, false),
+                _ if caller.stays() || caller.is_job() => (own_name, false),
                 Names::Readers => (HOT_NAME, true),
                 // A second call for the hot lock comes right behind the first, and has to wait.
                 Names::Hot(gap) if at >= hot_at => {
@@ -116,7 +121,12 @@ impl Plan {
         });
 
         let calls = calls.collect();
-        Self { network, calls, wait: WAIT, deadline: DEADLINE, end, has_fixed_window: false }
+        Self { network, calls, wait: WAIT, deadline: DEADLINE, end, is_reference: false }
+    }
+
+    /// Returns the node timeout that the client's calls set, or `None` for the default.
+    pub(crate) fn node_timeout(&self) -> Option<Duration> {
+        self.is_reference.then_some(Duration::from_mins(30))
     }
 }
 
@@ -124,10 +134,28 @@ impl Caller {
     /// Returns the `wait` of the caller's acquire, given those of the plan.
     pub(crate) const fn wait(self, wait: Duration, deadline: Duration) -> Duration {
         match self {
-            Self::Patient | Self::Impatient | Self::Holder => wait,
+            Self::Patient | Self::Impatient | Self::Holder | Self::ShortJob | Self::LongJob => wait,
             Self::Hurried => deadline,
             Self::NotWaiting => Duration::ZERO,
         }
+    }
+
+    /// Returns the ttl of the caller's lock, or the `keep` of its job.
+    pub(crate) const fn ttl(self) -> Duration {
+        match self {
+            Self::Patient | Self::Impatient | Self::Hurried | Self::NotWaiting => CALL_TTL,
+            Self::Holder => HOLDER_TTL,
+            Self::ShortJob | Self::LongJob => JOB_KEEP,
+        }
+    }
+
+    /// Returns `true` if the caller keeps its lock until [`Plan::end`].
+    pub(crate) const fn stays(self) -> bool {
+        matches!(self, Self::Holder | Self::LongJob)
+    }
+
+    pub(crate) const fn is_job(self) -> bool {
+        matches!(self, Self::ShortJob | Self::LongJob)
     }
 }
 

@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::select;
 use futures_util::stream::FuturesOrdered;
-use redlatch_wasm::{Node, NodeError, Options, Redlatch, Runtime as _, Value};
+use redlatch_wasm::{Error, Node, NodeError, Options, Progress, Redlatch, Runtime as _, Value};
 
-use self::load_map::{CALL_TTL, Call, Caller, HOLDER_TTL, Network, Outcome, Plan};
+use self::load_map::{Call, Caller, Network, Outcome, Plan};
 use crate::world::{World, seed, value};
 
 #[test]
@@ -23,39 +23,58 @@ fn the_client_passes_the_load_map() {
 }
 
 #[test]
-fn the_client_fails_no_more_calls_than_with_a_fixed_window() {
+fn the_client_fails_no_more_calls_than_the_oracles_reference() {
     load_map::check_oracle(seed::first_seed() + 3, run);
 }
 
-fn run(Plan { network, calls, wait, deadline, end, .. }: Plan) -> Vec<Outcome> {
+fn run(plan: Plan) -> Vec<Outcome> {
+    let node_timeout = plan.node_timeout();
+    let Plan { network, calls, wait, deadline, end, .. } = plan;
     let nodes = network.nodes();
     let world = World::of(nodes);
+
+    let (stalled, stalls) = (world.clone(), network.client_stalls(end));
+    world.spawn(Box::pin(async move {
+        for stall in stalls {
+            stalled.sleep(stall.start.saturating_sub(stalled.now())).await;
+            stalled.compute(stall.end.saturating_sub(stalled.now()));
+        }
+    }));
+
     let network = Rc::new(RefCell::new(network));
-    let node = |index| Connection { world: world.clone(), network: network.clone(), index };
+    let node = |index| Connection {
+        world: world.clone(),
+        network: network.clone(),
+        index,
+        replied_at: Rc::default(),
+    };
     let builder = Redlatch::builder().runtime(world.clone());
     let client = (0..nodes).map(node).fold(builder, |builder, node| builder.node(node));
     let client = client.build().expect("a client");
 
     let call = async |Call { at, caller, name, is_shared }| {
         world.sleep(at).await;
-        let ttl = if caller == Caller::Holder { HOLDER_TTL } else { CALL_TTL };
-        let options = Options::new(ttl).wait(caller.wait(wait, deadline));
+        let options = Options::new(caller.ttl()).wait(caller.wait(wait, deadline));
+        let options = node_timeout.map_or(options.clone(), |it| options.node_timeout(it));
         let options = if is_shared { options.shared() } else { options };
 
         let granted_at = Cell::new(None);
-        let call = pin!(client.using(format!("order:{name}"), options, async |_| {
+        let work = async |_| {
             granted_at.set(Some(world.now()));
-            if caller == Caller::Holder {
-                world.sleep(end - world.now()).await;
+            if caller.stays() {
+                world.sleep(end.saturating_sub(world.now())).await;
             }
-        }));
+            Ok::<_, Error>(())
+        };
 
-        let is_ok = match caller {
-            Caller::Impatient => {
+        let is_ok = if caller.is_job() {
+            matches!(client.once("order", name, options, work).await, Ok(Some(())))
+        } else {
+            let call = pin!(client.using(format!("order:{name}"), options, work));
+            if caller == Caller::Impatient {
                 select(call, world.sleep(deadline)).await;
                 granted_at.get().is_some()
-            }
-            Caller::Patient | Caller::Hurried | Caller::NotWaiting | Caller::Holder => {
+            } else {
                 call.await.is_ok()
             }
         };
@@ -72,6 +91,7 @@ struct Connection {
     world: World,
     network: Rc<RefCell<Network>>,
     index: usize,
+    replied_at: Rc<Cell<Duration>>,
 }
 
 impl Node for Connection {
@@ -86,15 +106,27 @@ impl Node for Connection {
         let now = self.world.now();
         let transit = self.network.borrow_mut().send(now, self.index, None, &args);
 
+        if let Some(run_id) = transit.run_id {
+            self.world.restart_at(transit.runs_at, self.index, run_id);
+        }
+
         let reply = match transit.error {
             Some(error) => Err(NodeError::new(error)),
             None => value(self.world.execute_at(transit.runs_at, self.index, &args)),
         };
         let arrival = self.world.sleep(transit.replies_at - now);
+        let (world, replied_at) = (self.world.clone(), self.replied_at.clone());
         async move {
             arrival.await;
+            if transit.error != Some(load_map::REFUSED) {
+                replied_at.set(world.now());
+            }
             reply
         }
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        Some(Progress { connection: 0, silence: self.world.now() - self.replied_at.get() })
     }
 
     fn prefers_hashes(&self) -> bool {

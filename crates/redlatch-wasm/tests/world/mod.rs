@@ -198,6 +198,12 @@ impl World {
         true
     }
 
+    /// Restarts a node with its data.
+    pub(crate) fn restart_at(&self, time: Duration, index: usize, run_id: u64) {
+        let now = (START + time).as_millis() as u64;
+        self.nodes[index].borrow_mut().restart_at(now, run_id, Duration::ZERO);
+    }
+
     pub(crate) fn execute_at(&self, time: Duration, index: usize, args: &[&[u8]]) -> Reply {
         let now = (START + time).as_millis() as u64;
         let mut node = self.nodes[index].borrow_mut();

@@ -2,15 +2,16 @@
 
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use redis::aio::ConnectionLike;
 use redis::{Cmd, Pipeline, RedisError, RedisFuture, RedisResult, Value};
-use redlatch::{Options, Redlatch, clock_faults};
+use redlatch::{Error, Options, Redlatch, clock_faults};
 use redlatch_node::{Node, no_listener};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, advance, sleep_until, timeout};
 
-use crate::load_map::{self, CALL_TTL, Call, Caller, HOLDER_TTL, Network, Outcome, Plan};
+use crate::load_map::{self, Call, Caller, Network, Outcome, Plan};
 use crate::network::{arguments, convert};
 use crate::seed::first_seed;
 
@@ -20,7 +21,7 @@ fn the_client_passes_the_load_map() {
 }
 
 #[test]
-fn the_client_fails_no_more_calls_than_with_a_fixed_window() {
+fn the_client_fails_no_more_calls_than_the_oracles_reference() {
     load_map::check_oracle(first_seed(), run_paused);
 }
 
@@ -29,9 +30,19 @@ fn run_paused(plan: Plan) -> Vec<Outcome> {
     runtime.enable_all().start_paused(true).build().expect("a runtime").block_on(run(plan))
 }
 
-async fn run(Plan { network, calls, wait, deadline, end, .. }: Plan) -> Vec<Outcome> {
+async fn run(plan: Plan) -> Vec<Outcome> {
+    let node_timeout = plan.node_timeout();
+    let Plan { network, calls, wait, deadline, end, .. } = plan;
     clock_faults::follow_tokio();
     let start = Instant::now();
+
+    let stalls = network.client_stalls(end);
+    tokio::spawn(async move {
+        for stall in stalls {
+            sleep_until(start + stall.start).await;
+            advance(stall.end.saturating_sub(start.elapsed())).await;
+        }
+    });
     let redlatch = client(start, network);
 
     let mut tasks = Vec::new();
@@ -41,24 +52,29 @@ async fn run(Plan { network, calls, wait, deadline, end, .. }: Plan) -> Vec<Outc
         }
 
         let redlatch = redlatch.clone();
-        let ttl = if caller == Caller::Holder { HOLDER_TTL } else { CALL_TTL };
-        let options = Options::new(ttl).wait(caller.wait(wait, deadline));
+        let options = Options::new(caller.ttl()).wait(caller.wait(wait, deadline));
+        let options = node_timeout.map_or(options.clone(), |it| options.node_timeout(it));
         let options = if is_shared { options.shared() } else { options };
         tasks.push(tokio::spawn(async move {
             let mut granted_at = None;
-            let call = redlatch.using(format!("order:{name}"), options, async |_| {
+            let mut work = async || {
                 granted_at = Some(start.elapsed());
-                if caller == Caller::Holder {
+                if caller.stays() {
                     sleep_until(start + end).await;
                 }
-            });
+                Ok::<_, Error>(())
+            };
 
-            let is_ok = match caller {
-                Caller::Impatient => {
+            let is_ok = if caller.is_job() {
+                let job = redlatch.once("order", name, options, async move |_| work().await);
+                matches!(job.await, Ok(Some(())))
+            } else {
+                let call =
+                    redlatch.using(format!("order:{name}"), options, async move |_| work().await);
+                if caller == Caller::Impatient {
                     drop(timeout(deadline, call).await);
                     granted_at.is_some()
-                }
-                Caller::Patient | Caller::Hurried | Caller::NotWaiting | Caller::Holder => {
+                } else {
                     call.await.is_ok()
                 }
             };
@@ -107,12 +123,16 @@ impl Connection {
         let mut network = self.network.lock().expect("no panic");
         let transit = network.send(self.start.elapsed(), self.index, opened_at, &args);
 
+        let now = transit.runs_at.as_millis() as u64;
+        let mut node = self.node.lock().expect("no panic");
+        if let Some(run_id) = transit.run_id {
+            node.restart_at(now, run_id, Duration::ZERO);
+        }
+
         let reply = match transit.error {
             Some(load_map::REFUSED) => Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
             Some(error) => Err(error_reply(error)),
             None => {
-                let now = transit.runs_at.as_millis() as u64;
-                let mut node = self.node.lock().expect("no panic");
                 let reply = node.execute(now, &args, &mut no_listener);
                 if let redlatch_node::Value::Error(text) = &reply {
                     Err(error_reply(text))

@@ -1,16 +1,18 @@
 //! Runs the load map and its oracle (`tests/simulation/load_map`) against an `Endpoint` with byte
-//! streams.
+//! streams. An endpoint has no jobs, so a job is a lock with its heartbeats here.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
-use redlatch_core::{Config, Event, Renewal, Retry, Ttl};
+use redlatch_core::internal::recipes::once;
+use redlatch_core::{Config, Event, Instant, Renewal, Retry, Ttl};
 use redlatch_node::internal::resp;
 use redlatch_node::{Node, Value, no_listener};
 
 use crate::kernel::{Due, EPOCH_MS, Kernel};
-use crate::load_map::{self, CALL_TTL, Call, Caller, HOLDER_TTL, Network, Outcome, Plan};
+use crate::load_map::{self, Call, Caller, Network, Outcome, Plan};
 use crate::seed::first_seed;
 
 #[test]
@@ -19,7 +21,7 @@ fn an_endpoint_passes_the_load_map() {
 }
 
 #[test]
-fn an_endpoint_fails_no_more_calls_than_with_a_fixed_window() {
+fn an_endpoint_fails_no_more_calls_than_the_oracles_reference() {
     load_map::check_oracle(first_seed() + 2, World::run);
 }
 
@@ -41,6 +43,8 @@ struct World {
     wait: Duration,
     deadline: Duration,
     end: Duration,
+    node_timeout: Option<Duration>,
+    stalls: Vec<Range<Duration>>,
     /// The number of each call that has not ended yet.
     running: BTreeMap<LockId, usize>,
     granted: BTreeSet<LockId>,
@@ -48,12 +52,15 @@ struct World {
 }
 
 impl World {
-    fn run(Plan { network, calls, wait, deadline, end, .. }: Plan) -> Vec<Outcome> {
+    fn run(plan: Plan) -> Vec<Outcome> {
+        let node_timeout = plan.node_timeout();
+        let Plan { network, calls, wait, deadline, end, .. } = plan;
         let urls: Vec<_> = (0..network.nodes()).map(|node| format!("redis://n{node}:1")).collect();
         let mut world = Self {
             kernel: Kernel::new(first_seed()),
-            endpoint: Endpoint::new(&urls).expect("nodes").with_max_idle(CALL_TTL),
+            endpoint: Endpoint::new(&urls).expect("nodes").with_max_idle(Caller::Patient.ttl()),
             nodes: (1..=urls.len() as u64).map(Node::new).collect(),
+            stalls: network.client_stalls(end),
             network,
             opened_at: BTreeMap::new(),
             outcomes: vec![Outcome::default(); calls.len()],
@@ -61,6 +68,7 @@ impl World {
             wait,
             deadline,
             end,
+            node_timeout,
             running: BTreeMap::new(),
             granted: BTreeSet::new(),
         };
@@ -94,15 +102,19 @@ impl World {
 
     fn call(&mut self, call: usize) {
         let Call { at, caller, name, is_shared } = self.calls[call];
-        let (ttl, leaves_at) = match caller {
-            Caller::Patient | Caller::Hurried | Caller::NotWaiting => (CALL_TTL, None),
-            Caller::Impatient => (CALL_TTL, Some(at + self.deadline)),
-            Caller::Holder => (HOLDER_TTL, Some(self.end)),
+        let leaves_at = match caller {
+            Caller::Patient | Caller::Hurried | Caller::NotWaiting | Caller::ShortJob => None,
+            Caller::Impatient => Some(at + self.deadline),
+            Caller::Holder | Caller::LongJob => Some(self.end),
         };
         let wait = caller.wait(self.wait, self.deadline);
         let retry = if wait.is_zero() { Retry::never() } else { Retry::within(wait) };
-        let config = Config::new(self.endpoint.quorum(), Ttl::new(ttl).expect("a ttl"));
+        let config = Config::new(self.endpoint.quorum(), Ttl::new(caller.ttl()).expect("a ttl"));
         let config = config.expect("legal").with_renewal(Renewal::up_to(Duration::MAX));
+        let node_timeout = self.node_timeout.unwrap_or(config.node_timeout());
+        let config = config.with_node_timeout(node_timeout).expect("legal");
+        let config =
+            if caller.is_job() { once::winner(config, caller.ttl(), false) } else { config };
 
         let name = format!("order:{name}");
         let random = [(); 16].map(|()| self.kernel.dice.next() as u8);
@@ -133,7 +145,7 @@ impl World {
                 Event::Granted(_) => {
                     self.granted.insert(lock);
                     self.outcomes[call].decided_at = self.now();
-                    if self.calls[call].caller != Caller::Holder {
+                    if !self.calls[call].caller.stays() {
                         self.end_call(lock, true);
                     }
                 }
@@ -157,7 +169,8 @@ impl World {
                 }
             }
         }
-        self.kernel.set_timer(0, self.endpoint.poll_timeout());
+        let timer = self.endpoint.poll_timeout().map(|at| Duration::from_nanos(at.as_nanos()));
+        self.kernel.set_timer(0, timer.map(|at| Instant::from_duration(self.after_stall(at))));
     }
 
     /// Runs the command now, instead of when it reaches its node at `transit.runs_at`. The result
@@ -165,6 +178,10 @@ impl World {
     fn send(&mut self, id: ConnectionId, args: &[&[u8]]) {
         let transit = self.network.send(self.now(), id.node(), Some(self.opened_at[&id]), args);
         let wall = EPOCH_MS + transit.runs_at.as_millis() as u64;
+        if let Some(run_id) = transit.run_id {
+            self.nodes[id.node()].restart_at(wall, run_id, Duration::ZERO);
+        }
+
         let reply = match transit.error {
             Some(load_map::REFUSED) => None,
             Some(error) => Some(Value::Error(error.into())),
@@ -174,7 +191,13 @@ impl World {
     }
 
     fn schedule(&mut self, at: Duration, event: Own) {
-        self.kernel.at(at.as_nanos() as u64, 0, event);
+        self.kernel.at(self.after_stall(at).as_nanos() as u64, 0, event);
+    }
+
+    /// Returns `at`, or the end of the client's stall in which it lies.
+    fn after_stall(&self, at: Duration) -> Duration {
+        let begun = &self.stalls[..self.stalls.partition_point(|stall| stall.start <= at)];
+        begun.last().map_or(at, |stall| stall.end.max(at))
     }
 
     const fn now(&self) -> Duration {

@@ -4,6 +4,7 @@ mod load;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use redlatch_node::internal::reservation;
 use redlatch_node::{Node, Notified, Value};
@@ -32,6 +33,13 @@ extern "C" fn reset() {
 #[unsafe(no_mangle)]
 extern "C" fn flush(node: u32) {
     NODES.with_borrow_mut(|nodes| nodes.get_mut(&node).map(Node::flush));
+}
+
+/// Restarts a node with its data.
+#[unsafe(no_mangle)]
+extern "C" fn restart(node: u32, now_ms: f64, run_id: u32) {
+    let restart = |node: &mut Node| node.restart_at(now_ms as u64, run_id.into(), Duration::ZERO);
+    NODES.with_borrow_mut(|nodes| nodes.get_mut(&node).map(restart));
 }
 
 /// Runs a command, and returns the length of the output.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use self::map::Map;
 use self::network::{Network, Transit};
 use self::oracle::Oracle;
-use self::plan::{CALL_TTL, Call, Caller, HOLDER_TTL, Outcome, Plan, Suite};
+use self::plan::{Call, Outcome, Plan, Suite};
 use crate::{BUFFER, output};
 
 thread_local! {
@@ -45,22 +45,25 @@ extern "C" fn next_plan() -> usize {
     let Some(plan) = SUITE.with_borrow(|suite| suite.as_ref()?.plan()) else {
         return output("null".into());
     };
-    let Plan { network, calls, wait, deadline, end, has_fixed_window } = plan;
+    let node_timeout = plan.node_timeout().map_or("null".into(), |it| millis(it).to_string());
+    let Plan { network, calls, wait, deadline, end, is_reference } = plan;
 
     let nodes = network.nodes();
+    let stalls = network.client_stalls(end).into_iter().map(|it| [it.start, it.end].map(millis));
+    let stalls: Vec<_> = stalls.collect();
     NETWORK.set(Some(network));
     OUTCOMES.set(vec![Outcome::default(); calls.len()]);
 
     let calls = calls.into_iter().map(|Call { at, caller, name, is_shared }| {
-        let ttl = if caller == Caller::Holder { HOLDER_TTL } else { CALL_TTL };
-        let [at, ttl, wait] = [at, ttl, caller.wait(wait, deadline)].map(millis);
-        format!(r#"[{at},"{caller:?}",{name},{is_shared},{ttl},{wait}]"#)
+        let [at, ttl, wait] = [at, caller.ttl(), caller.wait(wait, deadline)].map(millis);
+        let (stays, is_job) = (caller.stays(), caller.is_job());
+        format!(r#"[{at},"{caller:?}",{stays},{is_job},{name},{is_shared},{ttl},{wait}]"#)
     });
     let calls = calls.collect::<Vec<_>>().join(",");
     let [deadline, end] = [deadline, end].map(millis);
     output(format!(
         r#"{{"nodes":{nodes},"calls":[{calls}],"deadline":{deadline},"end":{end},
-            "hasFixedWindow":{has_fixed_window}}}"#
+            "stalls":{stalls:?},"isReference":{is_reference},"nodeTimeout":{node_timeout}}}"#
     ))
 }
 
@@ -72,11 +75,14 @@ extern "C" fn transmit(node: usize, now: f64) -> usize {
     let args: Vec<_> = command.split(|byte| *byte == 0).collect();
     let send = |network: &mut Network| network.send(duration(now), node, None, &args);
     let transit = NETWORK.with_borrow_mut(|network| network.as_mut().map(send));
-    let Some(Transit { runs_at, replies_at, error }) = transit else { return 0 };
+    let Some(Transit { runs_at, replies_at, error, run_id }) = transit else { return 0 };
 
     let [runs_at, replies_at] = [runs_at, replies_at].map(millis);
     let error = error.unwrap_or_default();
-    output(format!(r#"{{"runsAt":{runs_at},"repliesAt":{replies_at},"error":"{error}"}}"#))
+    let run_id = run_id.unwrap_or(0);
+    output(format!(
+        r#"{{"runsAt":{runs_at},"repliesAt":{replies_at},"error":"{error}","runId":{run_id}}}"#
+    ))
 }
 
 #[unsafe(no_mangle)]
