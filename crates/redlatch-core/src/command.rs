@@ -16,8 +16,9 @@ pub struct Command {
     pub id: CommandId,
     /// The operation.
     pub op: Op,
-    /// When the driver may stop waiting for the reply (R9). The lock enforces this deadline itself,
-    /// but a later reply is still useful.
+    /// When the driver may stop waiting for the reply, unless it reports the connection's
+    /// [progress](crate::Session::note_progress) (R9). The lock enforces this deadline itself, but
+    /// a later reply is still useful.
     pub deadline: Instant,
 }
 

@@ -96,7 +96,9 @@ impl Config {
         Self { min_validity_nanos: nanos(min_validity), ..self }.checked()
     }
 
-    /// Sets how long a node may take to reply, for every kind of command (R9).
+    /// Sets how long a node may be silent while a command of any kind waits for its reply (R9).
+    /// Unless the driver reports [progress](crate::Session::note_progress), that is the command's
+    /// whole time.
     ///
     /// # Errors
     /// [`ConfigError::NodeTimeoutZero`] if the timeout is zero.
@@ -146,7 +148,7 @@ impl Config {
         self.renewal
     }
 
-    /// Returns how long a node may take to reply to a command.
+    /// Returns how long a node may be silent while a command waits for its reply.
     #[must_use]
     pub const fn node_timeout(&self) -> Duration {
         Duration::from_nanos(self.node_timeout_nanos)

@@ -73,7 +73,8 @@ pub enum Cause {
         /// The time until the first quarantined node votes again.
         remaining: Duration,
     },
-    /// The wait timed out during an attempt.
+    /// A [hard deadline](crate::Retry::ending_in_time) passed during an attempt. If another wait
+    /// ends during an attempt, the acquire usually fails with the cause of the previous attempt.
     DeadlineExceeded,
     /// The application called `release` while the lock was being acquired.
     Cancelled,

@@ -19,7 +19,7 @@ macro_rules! export {
     )+};
 }
 
-export!(connecting inspection lists load names recipes restarts settings);
+export!(connecting inspection lists load names recipes restarts settings silence);
 #[cfg(feature = "alloc")]
 export!(address resp);
 

@@ -119,6 +119,7 @@ mod restarts;
 mod retry;
 mod session;
 mod settings;
+mod silence;
 mod time;
 pub mod wire;
 

@@ -1,16 +1,15 @@
-//! Admission control: the limits that keep a busy client from timing out on its own commands.
+//! Admission control: the limits that keep a busy client's queue in the client.
 //!
-//! A node timeout runs from the moment at which the state machine hands a command out. If the
-//! command then queues in the transport, its attempt fails, and the releases and retries add to the
-//! load. So the client applies backpressure: an attempt needs a slot in the client's window, and
-//! other calls queue in the client. All clients follow one [`Policy`]:
+//! A command that queues in the transport cannot be taken back when its caller leaves, and delays
+//! the renewals behind it. So the client applies backpressure: an attempt needs a slot in the
+//! client's window, and other calls queue in the client. All clients follow one [`Policy`]:
 //!
 //! 1. An attempt keeps its slot until a majority has replied or timed out, even if it is cancelled:
 //!    see [`SlotUse`].
 //! 2. The queue is FIFO. While callers cancel queued calls, the newest call goes first, for a
 //!    bounded time. Calls for one lock keep their order, unless both are readers (`order.rs`).
-//! 3. The number of slots shrinks only to prevent timeouts, or while the client catches up
-//!    (`size.rs`).
+//! 3. The number of slots shrinks only if commands queue on the link, or while the client catches
+//!    up (`size.rs`).
 //! 4. Renewals and releases need no slot. In an outage, only a few attempts probe the nodes, and a
 //!    queued call fails when the outage has used up its wait (`outages.rs`).
 //! 5. A cluster has a window for each primary.
@@ -23,6 +22,7 @@ pub mod fixed_window;
 mod order;
 mod outages;
 mod policy;
+mod sample;
 mod size;
 #[cfg(feature = "alloc")]
 mod window;
@@ -30,7 +30,8 @@ mod window;
 use core::time::Duration;
 
 pub use self::order::{FRESH, Overtaken, max_overtaken};
-pub use self::policy::{Lane, Link, MAX_ATTEMPTS_IN_FLIGHT, Next, Policy, Sample};
+pub use self::policy::{Lane, Link, MAX_ATTEMPTS_IN_FLIGHT, Next, Policy};
+pub use self::sample::Sample;
 #[cfg(feature = "alloc")]
 pub use self::window::{Slot, Ticket, Window};
 use crate::wire::diagnosis::Diagnosis;

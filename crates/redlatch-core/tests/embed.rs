@@ -269,7 +269,7 @@ fn a_release_takes_the_connection_that_has_answered() {
     let (mut endpoint, _) = acquiring("a:1", config(1));
     let (first, _) = connect(&mut endpoint);
     sent(&mut endpoint);
-    endpoint.handle_timeout(after(600));
+    endpoint.handle_timeout(after(500));
     assert_ne!(connect(&mut endpoint).0, first);
     sent(&mut endpoint);
     endpoint.handle_bytes(after(600), first, &[NO_INFO, GRANT].concat());
@@ -282,7 +282,7 @@ fn a_release_that_could_overtake_its_acquire_also_follows_it() {
     let (first, _) = connect(&mut endpoint);
     sent(&mut endpoint);
 
-    endpoint.handle_timeout(after(600));
+    endpoint.handle_timeout(after(500));
     let (second, _) = connect(&mut endpoint);
     let _info = endpoint.poll_action();
     let Some(Action::Send(id, release)) = endpoint.poll_action() else { panic!("no release") };

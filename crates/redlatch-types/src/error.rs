@@ -76,7 +76,8 @@ pub enum Error {
         /// The replies to the last attempt.
         votes: Votes,
     },
-    /// The deadline passed during an attempt, or before the first attempt.
+    /// The caller's own deadline passed during an attempt, or before the first attempt. A wait that
+    /// ends during an outage fails as [`Error::NoQuorum`] instead.
     DeadlineExceeded {
         /// The resources that were to be locked.
         resources: Resources,

@@ -52,7 +52,9 @@ enum Renew {
 enum Purpose {
     Lock,
     /// A short lock with which `once` tries to claim a run of a job.
-    Claim,
+    Claim {
+        outage_wait: Duration,
+    },
     /// The lock of the client that has won a run of a job. The fields are the arguments of
     /// [`once::winner`].
     Winner {
@@ -129,8 +131,11 @@ impl Options {
         Self { delays: Some((min, max)), ..self }
     }
 
-    /// Sets how long a node may take to reply. Default: a tenth of the ttl, clamped to between 50
-    /// ms and 500 ms.
+    /// Sets how long a node may be silent while a command waits for its reply. Default: a tenth of
+    /// the ttl, clamped to between 50 ms and 500 ms.
+    ///
+    /// A node that works off the client's earlier commands is not silent. Where replies have no
+    /// order, as over HTTP or in a pool, this is the whole time that a command may take.
     ///
     /// Over HTTP and in Workers, nodes get a third of the ttl, but at most 1.5 s. Slow nodes cause
     /// no delay as long as a majority replies.
@@ -360,9 +365,15 @@ impl Options {
         Ok(Self { ttl, purpose, recover_after: None, ..options.or(defaults) })
     }
 
-    /// Returns the options for one attempt to claim a run.
-    pub fn for_claim(&self) -> Self {
-        Self { purpose: Purpose::Claim, ..self.clone().once() }
+    /// Returns the options for one attempt to claim a run, which may stay queued in its client
+    /// through `outage_wait` of an outage.
+    pub fn for_claim(&self, outage_wait: Duration) -> Self {
+        Self { purpose: Purpose::Claim { outage_wait }, ..self.clone().once() }
+    }
+
+    /// Returns how long a claim may stay queued in an outage. Zero for any other acquire.
+    pub const fn outage_wait(&self) -> Duration {
+        if let Purpose::Claim { outage_wait } = self.purpose { outage_wait } else { Duration::ZERO }
     }
 
     /// Returns the options for a candidate in a leader election. A leader is meant to keep its
@@ -446,7 +457,7 @@ impl Options {
         };
 
         config = match self.purpose {
-            Purpose::Claim => once::claim(config),
+            Purpose::Claim { .. } => once::claim(config),
             Purpose::Winner { keep, is_metered } => once::winner(config, keep, is_metered),
             Purpose::Lock | Purpose::Search { .. } => config,
         };

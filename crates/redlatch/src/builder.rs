@@ -231,6 +231,9 @@ impl Builder {
     ///
     /// A connection that you share must not block: behind a `BLPOP` or an `XREAD BLOCK`, renewals
     /// time out, and locks are lost.
+    ///
+    /// The connection may be a pool, so the client assumes no order of its replies: each command
+    /// has one node timeout, even behind a queue. [`connector`](Self::connector) avoids that.
     pub fn connection(
         self,
         name: impl Into<Arc<str>>,

@@ -14,7 +14,7 @@ use redlatch_types::{Holder, Inspection, NodeInspection};
 use crate::clock;
 use crate::engine::{LockContext, command, unexpected};
 use crate::holder::ClientNames;
-use crate::node::{Connection, Node, NodeError, NodeErrorKind, resp, run_script};
+use crate::node::{Connection, Node, NodeError, NodeErrorKind, Query, resp, run_script};
 use crate::notify::{client_of, parse};
 
 pub(crate) async fn inspect(
@@ -23,8 +23,9 @@ pub(crate) async fn inspect(
     names: Arc<ClientNames>,
 ) -> Inspection {
     let nodes = &context.nodes;
-    let query = |node| query(node, |connection| read_key_and_queue(&context, node, connection));
-    let replies = join_all(nodes.iter().map(query)).await;
+    let query = context.query(quorum.nodes());
+    let read = |node| query.run(node, |connection| read_key_and_queue(&context, node, connection));
+    let replies = join_all(nodes.iter().map(read)).await;
     let sightings: Vec<_> = replies.iter().map(|reply| Some(reply.as_ref().ok()?.0)).collect();
     let (state, holder) = match lock_state(quorum, &sightings) {
         (state, Some(sighting)) => (state, name_holder(&sighting, nodes, &names).await),
@@ -52,8 +53,9 @@ pub(crate) async fn find_holder(
     names: Arc<ClientNames>,
 ) -> Option<Holder> {
     let find = async {
-        let query = |node| query(node, |connection| read_key_and_queue(&context, node, connection));
-        let mut replies: FuturesUnordered<_> = context.nodes.iter().map(query).collect();
+        let query = context.query(context.settings.quorum.nodes());
+        let read = |node| query.run(node, |it| read_key_and_queue(&context, node, it));
+        let mut replies: FuturesUnordered<_> = context.nodes.iter().map(read).collect();
         let mut record = None;
         while let Some(reply) = replies.next().await {
             let sighting =
@@ -79,10 +81,11 @@ pub(crate) async fn find_holder(
 /// Reads the key of a lock from one node.
 pub(crate) async fn inspect_node(
     context: &LockContext,
+    query: &Query,
     node: &Arc<Node>,
 ) -> Result<Sighting, NodeError> {
     let read = |connection| async move { read_key(context, node, &connection, false).await };
-    match query(node, read).await {
+    match query.run(node, read).await {
         Ok(reply) => sighting(&reply),
         Err(error) => Sighting::of_error(error.text.as_bytes()).ok_or(error),
     }
@@ -180,19 +183,4 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
     let mut waiters: Vec<_> = members.iter().filter_map(waiter).collect();
     waiters.sort_by(|one, other| one.0.total_cmp(&other.0));
     waiters.into_iter().map(|(_, client)| client).collect()
-}
-
-/// Runs a query on one node, with `query_timeout` as its time limit. If the query times out on an
-/// idle connection that is then replaced, runs it once more. This is for requests that no lock
-/// depends on, such as an inspection.
-pub(crate) async fn query<T, F: Future<Output = Result<T, NodeError>>>(
-    node: &Arc<Node>,
-    query: impl Fn(Connection) -> F,
-) -> Result<T, NodeError> {
-    let timeout = node.query_timeout();
-    let attempt = || async {
-        let reply = node.query(clock::now().saturating_add(timeout), &query);
-        clock::timeout(timeout, reply).await.unwrap_or_else(|_| Err(node.timed_out()))
-    };
-    node.retry_after_timeout(attempt).await
 }

@@ -7,14 +7,14 @@ use redlatch_core::internal::wire::encode_declare_fresh;
 use redlatch_core::wire::{Form, Value, all_scripts};
 
 use crate::engine::command;
-use crate::inspect::query;
-use crate::node::{Connection, Node, NodeError, resp, run_script};
+use crate::node::{Connection, Node, NodeError, Query, resp, run_script};
 
 /// Declares the nodes as new, so that the restart guard does not quarantine them. Returns the names
 /// of the nodes that had not been used before.
 pub(crate) async fn declare_fresh(nodes: Arc<[Arc<Node>]>, key_prefix: Arc<[u8]>) -> Vec<Arc<str>> {
-    let query = |node| query(node, |connection| declare_node_fresh(node, connection, &key_prefix));
-    let results = join_all(nodes.iter().map(query)).await;
+    let query = Query::administrative();
+    let declare = |node| query.run(node, |it| declare_node_fresh(node, it, &key_prefix));
+    let results = join_all(nodes.iter().map(declare)).await;
     let fresh = nodes.iter().zip(results).filter(|(_, result)| matches!(result, Ok(true)));
     fresh.map(|(node, _)| node.name().clone()).collect()
 }
@@ -44,7 +44,7 @@ async fn load_node_scripts(
     node: &Arc<Node>,
     commands: &[Arc<redis::Cmd>],
 ) -> Result<Vec<String>, NodeError> {
-    let connection = query(node, |connection| send_all(node, connection, commands)).await?;
+    let connection = Query::administrative().run(node, |it| send_all(node, it, commands)).await?;
     Ok(node.send_to_replicas(&connection, commands).await)
 }
 

@@ -558,6 +558,7 @@ impl Endpoint {
         input: impl FnOnce(&mut Session<Failure>, Instant) -> T,
     ) -> Option<T> {
         self.now = self.now.max(now);
+        self.note_progress(lock);
         let output = input(&mut self.locks.get_mut(&lock)?.session, self.now);
         self.advance(lock);
         Some(output)
@@ -619,6 +620,8 @@ impl Endpoint {
             }
             Event::Failed { cause, .. } => {
                 entry.outcome = Some(Err(self.error_of(entry, entry, cause)));
+                let is_cut_short = entry.session.was_cut_short();
+                let cause = if is_cut_short { Cause::DeadlineExceeded } else { cause };
                 self.note_verdict(lock, entry, Some(cause));
                 self.withdraw(lock, &entry.key);
             }

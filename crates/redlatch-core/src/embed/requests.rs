@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
 
-use super::ids::{LockId, RequestId};
+use super::ids::{ConnectionId, LockId, RequestId};
+use crate::load::MAX_BACKLOG;
 use crate::wire::ScriptCall;
 use crate::{Command, CommandId, Instant, NodeId, NodeSet, Op, Quorum};
 
@@ -52,6 +53,8 @@ pub(super) struct Pending {
     /// request's reply completes both.
     pub(super) merged: Option<CommandId>,
     pub(super) is_replayed: bool,
+    /// `None` until the request is written, and for a transport of requests.
+    pub(super) connection: Option<ConnectionId>,
 }
 
 impl Pending {
@@ -64,7 +67,7 @@ impl Pending {
         Request { id, node: self.command.id.node().index(), args, timeout: self.timeout, deadline }
     }
 
-    /// Returns when the request becomes overdue: one node timeout after it was sent.
+    /// Returns when the request becomes late: one node timeout after it was sent.
     ///
     /// The command's own deadline can be earlier, because it is cut short when the caller's wait
     /// ends. Missing that deadline does not mean that the node is unhealthy.
@@ -91,6 +94,9 @@ struct NodeRequests {
     /// The node counts as healthy until this time, one node timeout after its latest reply. `None`
     /// if it has never replied.
     healthy_until: Option<Instant>,
+    /// As `healthy_until`, but only a reply on a byte stream counts, because it shows that the other
+    /// requests are queued, and not lost (R9).
+    busy_until: Instant,
     /// Maps a script's SHA to the latest request that carried the script's source.
     sources: BTreeMap<Vec<u8>, RequestId>,
 }
@@ -131,6 +137,12 @@ impl Requests {
         self.nodes.iter().find_map(|node| node.pending.get(&id.0))
     }
 
+    pub(super) fn note_written(&mut self, id: RequestId, connection: ConnectionId) {
+        if let Some(request) = self.nodes[connection.node].pending.get_mut(&id.0) {
+            request.connection = Some(connection);
+        }
+    }
+
     pub(super) fn take(&mut self, id: RequestId) -> Option<Pending> {
         self.nodes.iter_mut().find_map(|node| node.take(id.0))
     }
@@ -143,6 +155,9 @@ impl Requests {
             node.has_failed = false;
         }
         node.healthy_until = Some(now.saturating_add(request.timeout));
+        if request.connection.is_some() {
+            node.busy_until = now.saturating_add(request.timeout);
+        }
         Some(request)
     }
 
@@ -190,8 +205,8 @@ impl Requests {
         // nothing.
         let is_first_release =
             matches!(command.op, Op::Release { token, position: None } if token.is_first_attempt());
-        let can_share =
-            first.command.op == command.op && first.merged.is_none() && now < first.due();
+        let is_overdue = now >= first.due().max(node.busy_until);
+        let can_share = first.command.op == command.op && first.merged.is_none() && !is_overdue;
         if is_first_release && can_share {
             first.merged = Some(command.id);
         }
@@ -233,8 +248,7 @@ impl Requests {
 
     /// Returns `true` if no request to `node` has failed or become overdue since its latest reply.
     pub(super) fn works(&self, now: Instant, node: NodeId) -> bool {
-        let node = &self.nodes[node.index()];
-        !node.has_failed && !node.has_overdue(now, 1)
+        self.nodes[node.index()].works(now)
     }
 
     pub(super) fn has_majority(&self, now: Instant) -> bool {
@@ -252,7 +266,14 @@ impl Requests {
 
         let node = &self.nodes[node.index()];
         let is_needed = || !self.has_majority(now) && is_usable(node) && can_succeed();
-        node.has_overdue(now, MAX_OVERDUE) && !is_needed()
+        (node.has_overdue(now, MAX_OVERDUE) && !is_needed()) || self.lags(now, node)
+    }
+
+    /// Returns `true` if `node` keeps replying, but is far behind a majority of the nodes.
+    fn lags(&self, now: Instant, node: &NodeRequests) -> bool {
+        let keeps_up = |it: &&NodeRequests| it.works(now) && !it.has_late(now, MAX_BACKLOG);
+        node.has_late(now, MAX_BACKLOG)
+            && self.nodes.iter().filter(keeps_up).count() >= self.quorum.majority()
     }
 
     /// Returns `true` if `node` has no pending request, or even its newest one is overdue. Only a
@@ -269,15 +290,28 @@ impl NodeRequests {
         Some(request)
     }
 
-    fn has_backlog(&self, now: Instant) -> bool {
-        Some(now) < self.healthy_until && self.has_overdue(now, 1)
+    fn works(&self, now: Instant) -> bool {
+        !self.has_failed && !self.has_overdue(now, 1)
     }
 
-    /// Returns `true` if at least `count` requests are overdue.
+    fn has_backlog(&self, now: Instant) -> bool {
+        Some(now) < self.healthy_until && self.has_late(now, 1)
+    }
+
+    /// Returns `true` if at least `count` requests are overdue: late, and not just queued (R9).
+    fn has_overdue(&self, now: Instant, count: usize) -> bool {
+        now >= self.busy_until && self.has_late(now, count)
+    }
+
+    /// Returns `true` if at least `count` requests were sent a node timeout ago.
     ///
     /// Requests older than `newest_replied` do not count. The node has replied to a newer request,
     /// so the fault lies with the older requests' connection, and not with the node.
-    fn has_overdue(&self, now: Instant, count: usize) -> bool {
+    fn has_late(&self, now: Instant, count: usize) -> bool {
+        if self.pending.len() < count {
+            return false;
+        }
+
         let open = self.pending.range(self.newest_replied..);
         open.take_while(|(_, it)| it.due() <= now).nth(count - 1).is_some()
     }

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::policy::Sample;
+use super::sample::Sample;
 use crate::time::{Instant, nanos};
 
 /// Tracks the outages that a window's attempts meet.
@@ -33,26 +33,7 @@ struct Outage {
     stale_at: Instant,
     /// When a late reply has last lifted the throttle, or `None`.
     resumed_at: Option<Instant>,
-    throttle: Throttle,
-}
-
-/// How far an outage limits the attempts in flight.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Throttle {
-    Off,
-    Probes,
-    /// The nodes do reply, but so slowly that even a few probes would time out.
-    Single,
-}
-
-/// How much the link has been seen to carry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Capacity {
-    /// Even the probes of an outage keep the transport's backlog from draining.
-    BelowProbes,
-    Unknown,
-    /// The largest window completes within a node timeout.
-    WholeWindow,
+    is_throttled: bool,
 }
 
 /// What an outage has turned out to be.
@@ -68,11 +49,8 @@ impl Outages {
     pub(super) const NONE: Self =
         Self { current: None, past_nanos: 0, newest_replied: Instant::ZERO, partial_until: None };
 
-    pub(super) const fn throttle(&self) -> Throttle {
-        match self.current {
-            Some(outage) => outage.throttle,
-            None => Throttle::Off,
-        }
+    pub(super) const fn is_throttled(&self) -> bool {
+        matches!(self.current, Some(Outage { is_throttled: true, .. }))
     }
 
     pub(super) const fn is_partial(&self) -> bool {
@@ -119,46 +97,35 @@ impl Outages {
             confirmed_at: later,
             stale_at: later,
             resumed_at: None,
-            throttle: Throttle::Probes,
+            is_throttled: true,
         });
         outage.stale_at = later;
 
         // An attempt from before `resumed_at` has only met the stall that is already over.
-        if Some(sample.sent_at) >= outage.resumed_at {
-            outage.throttle = outage.throttle.max(Throttle::Probes);
-        }
+        outage.is_throttled |= Some(sample.sent_at) >= outage.resumed_at;
     }
 
     /// Records a reply that has missed its node timeout.
     ///
     /// A late reply suggests that the nodes are up, and that the link or the client has only
     /// stalled. So an outage that is not confirmed yet stops throttling, because the calls would
-    /// lose a round trip to the probes. Unless the link can carry a whole window, it does so only
-    /// once, or a congested link could never drain. Confirming the outage is postponed, to at most
-    /// ten node timeouts after it began.
-    pub(super) fn on_late_reply(&mut self, now: Instant, node_timeout: Duration, link: Capacity) {
-        let Some(outage) = &mut self.current else { return };
+    /// lose a round trip to the probes. It does so only once, or a congested link could never
+    /// drain. Confirming the outage is postponed, to at most ten node timeouts after it began.
+    pub(super) fn on_late_reply(&mut self, now: Instant, node_timeout: Duration) {
+        let Some(outage) = self.current.as_mut().filter(|it| now < it.confirmed_at) else { return };
 
-        if now < outage.confirmed_at {
-            let latest = outage.began_at.saturating_add(node_timeout.saturating_mul(10));
-            outage.confirmed_at = now.saturating_add(node_timeout).min(latest);
-
-            let has_stalled_again =
-                outage.throttle == Throttle::Probes && link == Capacity::WholeWindow;
-            if outage.resumed_at.is_none() || has_stalled_again {
-                outage.resumed_at = Some(now);
-                outage.throttle = Throttle::Off;
-            }
-        }
-        if link == Capacity::BelowProbes {
-            outage.throttle = Throttle::Single;
+        let latest = outage.began_at.saturating_add(node_timeout.saturating_mul(10));
+        outage.confirmed_at = now.saturating_add(node_timeout).min(latest);
+        if outage.resumed_at.is_none() {
+            outage.resumed_at = Some(now);
+            outage.is_throttled = false;
         }
     }
 
     /// Ends the current outage. Returns `None` if there is none.
     pub(super) fn end(&mut self, now: Instant) -> Option<Ending> {
         let outage = self.current?;
-        let has_failed_again = outage.resumed_at.is_some() && outage.throttle != Throttle::Off;
+        let has_failed_again = outage.resumed_at.is_some() && outage.is_throttled;
         let is_stall = !has_failed_again && !self.is_confirmed(now);
 
         self.past_nanos = nanos(self.total(now));

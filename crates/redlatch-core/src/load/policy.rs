@@ -4,8 +4,9 @@
 use core::time::Duration;
 
 use super::order::{Order, Overtaken};
-use super::outages::{Outages, Throttle};
-use super::size::Size;
+use super::outages::Outages;
+use super::sample::Sample;
+use super::size::{Bounds, Size};
 use crate::time::Instant;
 
 /// The most attempts that a client has in flight on sockets.
@@ -39,15 +40,6 @@ pub enum Next {
     Newest,
 }
 
-/// The measurements of one attempt that had a slot.
-#[derive(Clone, Copy, Debug)]
-pub struct Sample {
-    pub sent_at: Instant,
-    /// The slots that were in use at `sent_at`, including this attempt's.
-    pub in_flight: u32,
-    pub node_timeout: Duration,
-}
-
 /// The admission control of one window. The driver counts the used slots, and keeps the queue.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
@@ -56,18 +48,6 @@ pub struct Policy {
     order: Order,
     #[cfg(feature = "fixed-window")]
     is_fixed: bool,
-}
-
-/// The slot limits of one kind of link.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
-    /// How many attempts may be in flight during an outage, to probe the nodes.
-    pub(super) probes: u32,
-    pub(super) min: u32,
-    pub(super) initial: u32,
-    pub(super) max: u32,
-    /// How many slots a burst gets for each millisecond of the round trip.
-    pub(super) slots_per_ms: u32,
 }
 
 impl Policy {
@@ -85,13 +65,11 @@ impl Policy {
     /// Returns how many slots both lanes may use together.
     #[must_use]
     pub const fn limit(&self) -> u32 {
-        match self.outages.throttle() {
-            #[cfg(feature = "fixed-window")]
-            _ if self.is_fixed => self.size.bounds.max,
-            Throttle::Off => self.size.slots,
-            Throttle::Probes => self.size.bounds.probes,
-            Throttle::Single => 1,
+        #[cfg(feature = "fixed-window")]
+        if self.is_fixed {
+            return self.size.bounds.max;
         }
+        if self.outages.is_throttled() { self.size.bounds.probes } else { self.size.slots }
     }
 
     /// Returns `true` if `lane` may take a slot. `used` is the number of slots in use by first
@@ -178,7 +156,7 @@ impl Policy {
 
     /// Records a reply that has missed its node timeout.
     pub fn on_late_reply(&mut self, now: Instant, node_timeout: Duration) {
-        self.outages.on_late_reply(now, node_timeout, self.size.capacity());
+        self.outages.on_late_reply(now, node_timeout);
     }
 
     /// Records that a new call has found no attempt in flight. The nodes may have recovered
@@ -219,9 +197,9 @@ impl Policy {
 impl Link {
     const fn bounds(self) -> Bounds {
         match self {
-            // A node runs 512 acquires in 10 ms, so even a full window of `max` attempts completes
-            // within the node timeout. Four acquires in each millisecond fill a link of 1 MB/s.
-            // With more, a burst would time out on a narrow link that is not even distant.
+            // A node runs 512 acquires in 10 ms. Four acquires in each millisecond fill a link of
+            // 1 MB/s. With more, a burst would delay renewals on a narrow link that is not even
+            // distant.
             Self::Sockets => Bounds {
                 probes: 8,
                 min: 4,
@@ -307,13 +285,11 @@ mod tests {
     }
 
     #[test]
-    fn the_start_of_a_burst_on_a_slow_network_leaves_room_for_its_retries() {
+    fn a_latency_of_seconds_shrinks_the_window_whatever_has_caused_it() {
         let mut policy = Policy::new(Link::Sockets);
-        policy.on_reply(at(320), sample(0, 1), false);
-        for (now, in_flight) in (1_420..).step_by(2).zip(1..=40) {
-            policy.on_reply(at(now), sample(1_000, in_flight), false);
-        }
-        assert_eq!(policy.limit(), 64);
+        policy.on_reply(at(300), sample(0, 1), false);
+        policy.on_reply(at(3_000), sample(500, 512), true);
+        assert!(policy.limit() < 256, "{}", policy.limit());
     }
 
     #[test]

@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use super::outages::{Capacity, Ending};
-use super::policy::{Bounds, Sample};
+use super::outages::Ending;
+use super::sample::Sample;
 use crate::time::{Instant, nanos};
 
 /// How long the size stays careful, or the link counts as full, after the latest sign. This bridges
@@ -11,17 +11,29 @@ use crate::time::{Instant, nanos};
 /// stay limited for no reason.
 const MEMORY: Duration = Duration::from_secs(1);
 
-/// The size of a window.
+/// The slot limits of one kind of link.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    /// How many attempts may be in flight during an outage, to probe the nodes.
+    pub(super) probes: u32,
+    pub(super) min: u32,
+    pub(super) initial: u32,
+    pub(super) max: u32,
+    /// How many slots a burst gets for each millisecond of the round trip.
+    pub(super) slots_per_ms: u32,
+}
+
+/// The size of a window, which keeps the queue in the client instead of on the link. There, callers
+/// with deadlines can leave it, and renewals can pass it.
 ///
 /// High latency does not prove that the link is full: the network, the server or the client's own
 /// event loop may be slow. A window that shrinks then only fails calls, which is the known weakness
 /// of TCP Vegas. So the size has two modes:
 ///
-/// - Normally it is **generous**. It grows while commands hardly queue, and shrinks only as far as
-///   it must to keep attempts from timing out.
-/// - It is **careful** once calls are failing anyway: after an outage, or if callers run out of
-///   time behind a queue. It then follows the queueing delay, as in Vegas, until the client has
-///   caught up.
+/// - Normally it is **generous**. It grows while commands hardly queue, and shrinks only if they
+///   queue for long.
+/// - It is **careful** once callers run out of time behind a queue. It then follows the queueing
+///   delay, as in Vegas, until the client has caught up.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Size {
     pub(super) bounds: Bounds,
@@ -81,7 +93,7 @@ impl Size {
             return self.resize_generously(link, is_limited, is_full);
         }
 
-        self.resize_carefully(link, is_limited, is_full);
+        self.resize_carefully(link, is_limited);
         if is_limited {
             self.be_careful(now);
         }
@@ -98,25 +110,15 @@ impl Size {
 
         let allowed = if is_limited { link.idle_limit() } else { link.target() };
         if is_loaded && link.exceeds(allowed) {
-            // Keep the latency halfway to the timeout, so that attempts do not time out while the
-            // window is still shrinking. If no call is queued, the cause may be a slow network, so
-            // let the latency come within 15 % of the timeout.
-            let halfway = link.base.midpoint(link.timeout);
-            let highest = if is_limited { halfway } else { halfway.max(link.timeout / 100 * 85) };
+            // Let commands queue for half a node timeout, which even a lock with a short ttl can
+            // spare for its renewal. If no call is queued, the cause may be a slow network, so
+            // allow most of the timeout.
+            let longest = link.base + link.timeout / 2;
+            let longest = if is_limited { longest } else { longest.max(link.timeout / 100 * 85) };
             // Grow towards that latency too. Jitter looks like a queue, and a window that could
             // only shrink here would stay small on a healthy link.
             let grown = self.slots + u32::from(is_limited);
-            // On a wide link, go by its pace, not by this reply. The first attempts of a burst are
-            // slow if releases are queued ahead of them, although few attempts were in flight. On a
-            // narrow link, the pace is too optimistic until the releases have begun.
-            let fitting = match self.capacity() {
-                Capacity::WholeWindow => u32::try_from(highest / link.pace).unwrap_or(u32::MAX),
-                Capacity::Unknown | Capacity::BelowProbes => link.slots_for(highest),
-            };
-            // If no call is queued, this may be the start of a burst on a slow network. Leave room
-            // for the retries of its other attempts, or they would take several round trips.
-            let least = if is_limited { min } else { 2 * initial };
-            self.slots = grown.min(fitting.max(least)).clamp(min, max);
+            self.slots = grown.min(link.slots_for(longest).max(initial)).min(max);
             self.threshold = self.slots;
             self.full_until = link.at.saturating_add(MEMORY);
         } else if is_full {
@@ -138,12 +140,13 @@ impl Size {
     }
 
     /// Moves the size by one slot, towards the size that has the target latency.
-    fn resize_carefully(&mut self, link: Measurement, is_limited: bool, is_full: bool) {
-        let target = if is_full { link.tight_target() } else { link.target() };
+    fn resize_carefully(&mut self, link: Measurement, is_limited: bool) {
+        let target = link.target();
         let fitting = link.slots_for(target);
 
         if link.latency > target {
-            if self.slots > fitting.max(self.bounds.min) {
+            // Renewals and heartbeats look like a queue too, which no window could shorten.
+            if self.slots > fitting.max(self.bounds.initial) {
                 self.slots -= 1;
             }
             self.threshold = self.threshold.saturating_sub(1).max(self.slots);
@@ -165,7 +168,7 @@ impl Size {
     }
 
     /// Goes back to the size that the link has carried before an outage. The backlog would fill a
-    /// larger window in one burst, and queue on a narrow link until its attempts time out.
+    /// larger window in one burst, and queue on a narrow link ahead of the renewals.
     ///
     /// A stall changes nothing, unless the client's own commands may have caused it, or it has
     /// delayed replies beyond the timeout while calls are failing anyway. The next stall would then
@@ -180,27 +183,13 @@ impl Size {
         // The backlog fills any link. If it did not count as full, jitter and the latency's jumps
         // from batch to batch would raise the base, and the window would grow into the queue. And
         // during a stall, no reply could show that a narrow link is still full.
-        if must_shrink || (was_full && self.capacity() != Capacity::WholeWindow) {
+        if must_shrink || was_full {
             self.full_until = now.saturating_add(MEMORY);
         }
 
         if must_shrink {
             let carried = self.latest.map_or(0, |link| link.carried());
             self.slots = self.slots.min(carried.max(self.bounds.initial));
-            self.be_careful(now);
-        }
-    }
-
-    pub(super) fn capacity(&self) -> Capacity {
-        let Some(link) = self.latest else { return Capacity::Unknown };
-        let timeout = Duration::from_nanos(link.timeout);
-
-        if self.time_for(self.bounds.probes) > timeout / 4 && link.is_congested() {
-            Capacity::BelowProbes
-        } else if self.time_for(self.bounds.max) < timeout {
-            Capacity::WholeWindow
-        } else {
-            Capacity::Unknown
         }
     }
 
@@ -243,6 +232,9 @@ impl Measurement {
         let longest_queue = (count * pace).saturating_mul(if is_full { 2 } else { 1 });
         let lowest = latency.saturating_sub(longest_queue);
         let base = previous.base.saturating_add(foreign_rise).clamp(lowest, latency);
+        // Seals and renewals can make the base seem to rise without end, until attempts outlast
+        // the time for which progress prolongs them.
+        let base = base.min(2 * timeout);
 
         Self { base, pace, ..first }
     }
@@ -260,14 +252,6 @@ impl Measurement {
     fn target(&self) -> u64 {
         let room = self.timeout.saturating_sub(self.base);
         self.base + (self.base / 8).clamp(room / 4, room / 2)
-    }
-
-    /// Returns the latency of a careful window on a full link, where a longer queue gains nothing.
-    ///
-    /// The window follows the majority, so the slowest node lags further behind. With the usual
-    /// target, that node's replies would time out, and its fences would need seals.
-    fn tight_target(&self) -> u64 {
-        self.target().min(self.base + (self.timeout / 8).max(self.base / 2))
     }
 
     /// Returns the latency up to which the link counts as idle: half the target's queueing delay.

@@ -9,6 +9,7 @@ use crate::event::Cause;
 use crate::lease::{Fence, Proposal, Token, sort};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict, Vote};
 use crate::restarts::{Doubt, Ruling};
+use crate::silence::MAX_PROLONGED;
 use crate::time::{Instant, nanos};
 
 /// One round of acquire commands to all nodes, followed by seals if the nodes report different
@@ -113,6 +114,26 @@ impl Attempt {
         now.plus_nanos(config.node_timeout_nanos()).min(self.limit(config))
     }
 
+    /// R9: returns how long progress may prolong the attempt. Without this limit, a lock could be
+    /// granted with almost no validity left, and a call that does not wait could last for a ttl.
+    pub(crate) fn max_prolonged(&self, config: &Config) -> Instant {
+        self.round.sent.plus_nanos((config.validity_nanos() / 3).min(nanos(MAX_PROLONGED)))
+    }
+
+    /// R9: waits for the acquires and seals of the `busy` nodes until `until`.
+    pub(crate) fn prolong(&mut self, config: &Config, now: Instant, busy: NodeSet, until: Instant) {
+        let until = until.min(self.limit(config));
+        self.round.prolong(now, config.quorum(), busy, until);
+        if now >= self.sealing.deadline && !self.sealing.open().intersection(busy).is_empty() {
+            self.sealing.deadline = self.sealing.deadline.max(until);
+        }
+    }
+
+    /// Returns `true` if a seal has no reply yet.
+    pub(crate) const fn is_sealing(&self) -> bool {
+        !self.sealing.open().is_empty()
+    }
+
     /// R4: returns every node that may have received the acquire, whatever it replied.
     pub(crate) const fn sent_to(&self) -> NodeSet {
         self.round.sent_to
@@ -142,8 +163,7 @@ impl Attempt {
 
     /// Returns `true` once a majority has replied with a vote.
     pub(crate) const fn has_replies(&self, quorum: Quorum) -> bool {
-        let Tally { accepted, rejected, quarantined, .. } = self.round.tally;
-        accepted.union(rejected).union(quarantined).len() >= quorum.majority()
+        self.round.voters().len() >= quorum.majority()
     }
 
     /// Returns the attempt's next timer deadline.

@@ -5,6 +5,7 @@ use crate::event::Released;
 use crate::lease::Token;
 use crate::queue::QueuePosition;
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
+use crate::silence::MAX_PROLONGED;
 use crate::time::Instant;
 
 /// Releases the token of a finished attempt or lease on every node that may have it (R4). Retries
@@ -143,6 +144,21 @@ impl Cleanup {
     /// Returns when the next releases are due.
     pub(crate) const fn timeout(&self) -> Instant {
         if self.is_done() { Instant::MAX } else { self.retry_at }
+    }
+
+    /// R9: returns how long progress may prolong the releases. A reply is useful until the keys
+    /// have expired. With a short ttl, it also shows that the lock was held to the end.
+    pub(crate) fn max_prolonged(&self) -> Instant {
+        self.sent.saturating_add(MAX_PROLONGED).max(self.expires_at)
+    }
+
+    /// R9: postpones the verdict until `until`, if the `busy` nodes can still confirm the release.
+    pub(crate) fn prolong(&mut self, now: Instant, quorum: Quorum, busy: NodeSet, until: Instant) {
+        let possible = quorum.nodes().minus(self.unreleased.minus(busy)).minus(self.unknown);
+        if self.then == Then::Report && now >= self.retry_at && possible.len() >= quorum.majority()
+        {
+            self.retry_at = self.retry_at.max(until);
+        }
     }
 
     /// Returns the next node to send a release to.

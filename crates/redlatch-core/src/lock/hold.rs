@@ -233,6 +233,28 @@ impl Hold {
         })
     }
 
+    /// Returns the round of the extension in flight.
+    pub(crate) const fn round(&self) -> Option<&Round> {
+        if let Extension::Running(round) = &self.extension { Some(round) } else { None }
+    }
+
+    /// R9: waits for the extensions of the `busy` nodes until `until`.
+    pub(crate) fn prolong(&mut self, config: &Config, now: Instant, busy: NodeSet, until: Instant) {
+        let until = until.min(self.valid_until(config));
+        if let Extension::Running(round) = &mut self.extension {
+            round.prolong(now, config.quorum(), busy, until);
+        }
+    }
+
+    /// Returns `true` if the extension `id` is still in flight, or the lease relies on it. A failed
+    /// extension is retried instead.
+    pub(crate) fn wants(&self, config: &Config, id: &CommandId) -> bool {
+        let promised_until = self.promises.valid_until(config.quorum());
+        let is_won = promised_until >= id.sent.plus_nanos(config.validity_nanos());
+        let is_running = self.round().is_some_and(|round| round.number == id.round);
+        self.extension != Extension::Stopped && (is_running || is_won)
+    }
+
     /// Returns the hold's next timer deadline.
     pub(crate) fn timeout(&self, config: &Config) -> Instant {
         let extension = match &self.extension {

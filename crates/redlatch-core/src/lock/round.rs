@@ -2,7 +2,7 @@
 
 use crate::command::{Command, CommandId, Kind, Op};
 use crate::lease::Token;
-use crate::quorum::{NodeId, NodeSet, Tally, Vote};
+use crate::quorum::{NodeId, NodeSet, Quorum, Tally, Vote};
 use crate::time::Instant;
 
 /// A round of commands of one kind, one for each of a set of nodes.
@@ -52,6 +52,22 @@ impl Round {
     /// Returns `true` if any reply is still pending.
     pub(crate) const fn is_open(&self) -> bool {
         !self.pending().is_empty()
+    }
+
+    /// Returns the nodes that have replied with a vote.
+    pub(crate) const fn voters(&self) -> NodeSet {
+        self.tally.accepted.union(self.tally.rejected).union(self.tally.quarantined)
+    }
+
+    /// R9: moves a deadline that has passed to `until`, if the `busy` nodes can still bring the
+    /// voters to a majority.
+    pub(crate) fn prolong(&mut self, now: Instant, quorum: Quorum, busy: NodeSet, until: Instant) {
+        let awaited = self.pending().intersection(busy);
+        let can_help =
+            !awaited.is_empty() && self.voters().union(awaited).len() >= quorum.majority();
+        if now >= self.deadline && can_help {
+            self.deadline = self.deadline.max(until);
+        }
     }
 
     /// R9: at the deadline, nodes that have not replied count as unknown, and commands that were

@@ -102,6 +102,16 @@ pub fn lock_ttl(
     }
 }
 
+/// Returns how long a replica with this `wait` outlasts an outage: see [`Contest::new`].
+///
+/// An attempt stays queued in its client for that long. If it failed there, the replica would poll
+/// the job instead, beside admission control, and the polls of many jobs could keep a link full.
+#[must_use]
+pub fn outage_wait(keep: Duration, wait: Option<Duration>) -> Duration {
+    let by_default = if keep < MIN_KEEP { 0 } else { nanos(WAIT).min(nanos(keep) / 2) };
+    wait.unwrap_or(Duration::from_nanos(by_default))
+}
+
 /// Returns the winner's configuration, given a `config` with the [full ttl](lock_ttl).
 ///
 /// The winner renews its lock every 5 s, as a heartbeat. If its requests are metered, as over REST
@@ -301,13 +311,12 @@ impl Contest {
         wait: Option<Duration>,
         is_http: bool,
     ) -> Self {
-        let by_default = if keep < MIN_KEEP { 0 } else { nanos(WAIT).min(nanos(keep) / 2) };
         let of_winner = WINNER_ROUNDS * quorum.nodes().len() as u32;
         Self {
             quorum,
             keep_nanos: nanos(keep),
             wait_deadline: now.plus_nanos(wait.map_or(0, nanos)),
-            outage_until: now.plus_nanos(wait.map_or(by_default, nanos)),
+            outage_until: now.saturating_add(outage_wait(keep, wait)),
             outage_at: Instant::ZERO,
             first_failure: Instant::MAX,
             last_failure: Instant::ZERO,
@@ -433,6 +442,12 @@ impl Contest {
     #[must_use]
     pub const fn spent_requests(&self) -> u32 {
         MAX_REQUESTS.saturating_sub(self.spare_requests)
+    }
+
+    /// Returns the rest of the [`outage_wait`].
+    #[must_use]
+    pub const fn outage_wait(&self, now: Instant) -> Duration {
+        self.outage_until.saturating_duration_since(now)
     }
 
     /// Returns the timeout of a [`Step::Look`] that is sent `now`.

@@ -91,6 +91,10 @@ impl Recovery {
         }
     }
 
+    pub(super) const fn is_of_release(&self) -> bool {
+        self.released_at.is_some()
+    }
+
     pub(super) const fn is_in_overtime(&self) -> bool {
         matches!(self.overtime, Overtime::Running { .. })
     }
@@ -160,7 +164,7 @@ impl<E> Session<E> {
         // Do not pass the failure to `self.lock`, which could report the release as unconfirmed
         // immediately. The lock keeps waiting for a reply instead, so this node gets the full node
         // timeout, like an unresponsive node.
-        self.in_flight = self.in_flight.saturating_sub(1);
+        self.note_completed(&id, &Reply::Unknown);
         self.lock.handle_timeout(now);
         self.responses.begin(self.now);
         self.responses.note(&id, Response::Failed(error), false);
@@ -187,7 +191,7 @@ impl<E> Session<E> {
     /// the driver drops the session now, other clients may have to wait for the ttl.
     #[must_use]
     pub fn is_stuck(&self) -> bool {
-        self.recovery.released_at.is_some() && self.lock.blocks_majority()
+        self.recovery.is_of_release() && self.lock.blocks_majority()
     }
 
     /// Returns the kind of reminder, if the command that [`poll_command`](Self::poll_command) has

@@ -81,6 +81,8 @@ pub(crate) struct Responses<E> {
     /// be replaced by the next before its deadline, so `due` may never be reached.
     replied: NodeSet,
     replied_by: Instant,
+    /// The nodes that are busy with earlier commands, and so are not overdue after `due` (R9).
+    pub(crate) awaited: NodeSet,
 }
 
 impl<E> Responses<E> {
@@ -92,6 +94,7 @@ impl<E> Responses<E> {
         current: NodeSet::EMPTY,
         replied: NodeSet::EMPTY,
         replied_by: Instant::ZERO,
+        awaited: NodeSet::EMPTY,
     };
 
     pub(crate) const fn expect(&mut self, question: Question, due: Instant) {
@@ -159,7 +162,7 @@ impl<E> Responses<E> {
     }
 
     pub(crate) fn latest(&self, node: NodeId, now: Instant) -> Response<&E> {
-        match (self.current.contains(node), now >= self.due) {
+        match (self.current.contains(node), self.is_late(node, now)) {
             (true, _) => self.by_node[node.index()].as_ref(),
             (false, true) => Response::Overdue,
             (false, false) => Response::Pending,
@@ -193,7 +196,7 @@ impl<E> Responses<E> {
         match self.latest(node, now) {
             // A late acceptance of an extension changes nothing. Otherwise a node that always
             // replies too late would stop and resume voting with each renewal.
-            Response::Accepted if now >= self.due && self.is_about_extension() => None,
+            Response::Accepted if self.is_late(node, now) && self.is_about_extension() => None,
             Response::Accepted => Some(true),
             Response::Pending if !self.is_hung(node, now) => None,
             Response::Rejected { .. }
@@ -210,8 +213,12 @@ impl<E> Responses<E> {
     fn is_hung(&self, node: NodeId, now: Instant) -> bool {
         let has_missed_all = now >= self.replied_by && !self.replied.contains(node);
         let has_missed_latest = now >= self.due && !self.current.contains(node);
-        let is_unresponsive = has_missed_all || has_missed_latest;
+        let is_unresponsive = (has_missed_all || has_missed_latest) && !self.awaited.contains(node);
         is_unresponsive && !matches!(self.by_node[node.index()], Response::Failed(_))
+    }
+
+    fn is_late(&self, node: NodeId, now: Instant) -> bool {
+        now >= self.due && !self.awaited.contains(node)
     }
 
     fn is_about(&self, question: &Question) -> bool {

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use redlatch_core::internal::recipes::{self, lead, mark, once, revoke, semaphore};
 use redlatch_core::internal::wire::{self, batch};
-use redlatch_core::internal::{connecting, inspection, lists, load, names, restarts, settings};
+use redlatch_core::internal::{
+    connecting, inspection, lists, load, names, restarts, settings, silence,
+};
 use redlatch_core::wire::{Script, ScriptCall};
 use redlatch_core::{MAX_NODES, Retry, Ttl};
 
@@ -32,6 +34,7 @@ pub(crate) fn source() -> String {
             QUEUE READER_DIGIT READERS_MARK REVOKED_MARK RUN_SEPARATOR SETTINGS_KEY TOKEN_DIGITS;
         settings: ABOVE_GUARD ASK_TIMEOUT HELD_LONG MAX_COMPUTATION MAX_REQUESTS
             DRIFT_PPM MIN_MARGIN REPLICA_PAUSE WAIT;
+        silence: MAX_REORDERING;
         load: ASSUMED_TRIP FRESH MAX_ADMISSION MAX_BACKLOG MAX_BODY_KIB MAX_FULL_REQUESTS MAX_INVOCATIONS
             MAX_OPEN_REQUESTS MAX_PIPELINE MAX_PIPELINE_KIB NO_PIPELINE_STATUSES OVERLOADED
             PIPELINE_PAUSE SWEEP_INTERVAL WAITING_TRIPS;

@@ -257,7 +257,7 @@ impl Guard {
         let ttl = Ttl::new(ttl)?;
         settings::check_ttl(driver.target.dialect, ttl).map_err(Error::refused)?;
 
-        let now = driver.host.client().now();
+        let now = driver.begin_input();
         let is_held = driver.session().extend_for(now, ttl).is_ok();
         let extended = is_held.then(|| driver.host.extended());
         driver.run();
@@ -425,7 +425,8 @@ impl Guard {
     /// Takes the lease out. The guard then neither renews nor releases it.
     pub(super) fn take_lease(&self) -> Result<Lease, Error> {
         let driver = &self.view.driver;
-        let lease = driver.session().hand_over(driver.host.client().now());
+        let now = driver.begin_input();
+        let lease = driver.session().hand_over(now);
         driver.run();
         lease.ok_or_else(|| self.view.lost_error())
     }
@@ -438,7 +439,7 @@ impl Guard {
     /// Releases the lock, or cancels its acquire.
     fn release_or_cancel(&self) {
         let driver = &self.view.driver;
-        let now = driver.host.client().now();
+        let now = driver.begin_input();
         let _idle = driver.session().release(now);
         driver.run();
     }
@@ -507,7 +508,7 @@ impl LeaseView {
         let driver = &self.driver;
         driver.host.invocation.recall();
         if self.is_valid() && inspect::is_gone(driver).await {
-            let now = driver.host.client().now();
+            let now = driver.begin_input();
             driver.session().lose(now, Loss::Rejected);
             driver.run();
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use redlatch_core::internal::wire::MISSING_SCRIPT;
 use redlatch_core::wire::{ScriptCall, ScriptFailure};
 
-use crate::nodes::{AnyNode, Node, NodeError, Purpose, Value};
+use crate::nodes::{AnyNode, Node, NodeError, Progress, Purpose, Value};
 
 pub(super) struct Peer {
     pub(super) name: Arc<str>,
@@ -40,6 +40,10 @@ impl Peer {
 
     pub(super) fn explain_wait(&self, timeout: Duration) -> Option<String> {
         self.node.explain_wait(timeout)
+    }
+
+    pub(super) fn progress(&self) -> Option<Progress> {
+        self.node.progress()
     }
 
     /// Sends a command that changes no lock.

@@ -30,6 +30,13 @@ extern "C" {
     pub type Loop;
     #[wasm_bindgen(method)]
     pub fn send(this: &Loop, id: u32, node: usize, op: u32, timeout: f64);
+    /// Returns when the connection of the latest command to `node` has last replied, by
+    /// `performance`, or a negative number: see `Session::note_progress`.
+    #[wasm_bindgen(method, js_name = repliedAt)]
+    pub fn replied_at(this: &Loop, node: usize) -> f64;
+    /// Reports that a repeated command was withheld from a silent node.
+    #[wasm_bindgen(method)]
+    pub fn probe(this: &Loop, node: usize);
     /// Passes one node's response for the next event. Calls are made in node order.
     #[wasm_bindgen(method)]
     pub fn response(this: &Loop, vote: u32, remaining: f64, failure: &JsValue);

@@ -3,8 +3,9 @@
 use alloc::rc::Rc;
 
 use redlatch_core::internal::recipes::once;
+use redlatch_core::internal::silence::{self, MAX_PROLONGED};
 use redlatch_core::wire::{self, Value};
-use redlatch_core::{Execution, Lease, Loss, NodeId, Proposal, Session, Token, Ttl};
+use redlatch_core::{Execution, Instant, Lease, Loss, NodeId, Proposal, Session, Token, Ttl};
 use wasm_bindgen::prelude::*;
 
 use super::host::{Client, Core};
@@ -12,7 +13,7 @@ use super::imports::Loop;
 use super::names::{Answer, Input};
 use super::problem::{Invalid, Problem};
 use super::settings::Settings;
-use super::values::{MAX_ITEMS, bits, duration, millis, texts, value, write};
+use super::values::{MAX_ITEMS, bits, duration, instant, millis, texts, value, write};
 use crate::driver::Target;
 
 #[wasm_bindgen]
@@ -60,7 +61,7 @@ impl Core {
             return self.0.close(lock);
         }
 
-        let now = self.0.now();
+        let now = driver.begin_input();
         let mut session = driver.session();
         // Ignore errors about the wrong phase, such as a release of a lock that is not held:
         // JavaScript tracks the phase itself.
@@ -82,7 +83,7 @@ impl Core {
     pub fn extend(&self, lock: usize, ttl: f64) -> u32 {
         let Ok(ttl) = Ttl::new(duration(ttl)) else { return Problem::Ttl as u32 };
         if let Some(driver) = self.0.lock(lock) {
-            let now = self.0.now();
+            let now = driver.begin_input();
             // Ignore the error if the lock is not held: JavaScript learns of the loss from an
             // event.
             let _not_held = driver.session().extend_for(now, ttl);
@@ -163,6 +164,27 @@ impl Core {
         self.0.lock(lock).is_some_and(|driver| driver.session().has_spent_budget())
     }
 
+    /// As [`Session::was_cut_short`].
+    pub fn was_cut_short(&self, lock: usize) -> bool {
+        self.0.lock(lock).is_some_and(|driver| driver.session().was_cut_short())
+    }
+
+    /// Returns for how many more ms one of the `nodes` in this bit mask counts as busy, and not as
+    /// silent: see [`Session::responsive_until`].
+    pub fn busy_for(&self, lock: usize, nodes: u32) -> f64 {
+        let Some(driver) = self.0.lock(lock) else { return 0.0 };
+        let now = driver.begin_input();
+        let until = self.0.nodes(nodes).iter().find_map(|it| driver.session().responsive_until(it));
+        millis(until.unwrap_or(now).saturating_duration_since(now))
+    }
+
+    /// As [`silence::overdue_at`], for a read or a mark.
+    pub fn overdue_at(&self, now: f64, due: f64, sent: f64, replied_at: f64, timeout: f64) -> f64 {
+        let [now, due, sent, replied_at] = [now, due, sent, replied_at].map(instant);
+        let at = silence::overdue_at(now, due, sent, replied_at, duration(timeout), MAX_PROLONGED);
+        millis(at.saturating_duration_since(Instant::ZERO))
+    }
+
     /// As [`Session::note_cold`].
     pub fn note_cold(&self, lock: usize, node: usize, overtime: f64) {
         if let Some(driver) = self.0.lock(lock)
@@ -181,7 +203,7 @@ impl Core {
     /// [`Session::handle_absence`].
     pub fn handle_absence(&self, lock: usize, id: u32, failure: JsValue, may_have_run: bool) {
         if let Some((driver, command)) = self.0.take(lock, id) {
-            let now = self.0.now();
+            let now = driver.begin_input();
             let execution = if may_have_run { Execution::MayHaveRun } else { Execution::NotRun };
             driver.session().handle_absence(now, command.id, failure, execution);
             driver.run();

@@ -244,6 +244,11 @@ impl Core {
         contest.replace(Some(new.after(duration(elapsed))));
     }
 
+    /// As [`once::outage_wait`]. `wait` is negative if that option is not set.
+    pub fn outage_wait(&self, keep: f64, wait: f64) -> f64 {
+        millis(once::outage_wait(duration(keep), (wait >= 0.0).then(|| duration(wait))))
+    }
+
     /// As [`Contest::handle_failed_extension`].
     pub fn contest_failed_extension(&self, token: &[u8]) {
         let mut contest = self.0.contest.borrow_mut();

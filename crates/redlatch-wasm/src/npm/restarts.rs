@@ -29,6 +29,7 @@ impl Core {
         }
 
         for driver in self.0.locks().filter(|driver| self.watches(driver, node)) {
+            let now = driver.begin_input();
             driver.session().handle_restart(now, node);
             driver.run();
         }

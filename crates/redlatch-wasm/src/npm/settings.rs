@@ -22,7 +22,7 @@ pub enum Setting {
     Ttl,
     /// How much of the ttl is reserved for clock drift, in parts per million.
     DriftPpm,
-    /// How long a node may take to reply.
+    /// How long a node may be silent.
     NodeTimeout,
     /// A lock is granted only if its remaining validity exceeds this.
     MinValidity,

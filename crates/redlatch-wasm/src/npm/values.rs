@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use redlatch_core::internal::load::Link;
 use redlatch_core::wire::Value;
-use redlatch_core::{NodeId, NodeSet};
+use redlatch_core::{Instant, NodeId, NodeSet};
 
 use super::constants::END_OF_TEXT;
 use super::imports::Output;
@@ -27,6 +27,10 @@ pub(super) fn duration(millis: f64) -> Duration {
 #[inline(never)]
 pub(super) fn millis(duration: Duration) -> f64 {
     duration.as_secs() as f64 * 1e3 + f64::from(duration.subsec_nanos()) / NANOS_PER_MILLI
+}
+
+pub(super) fn instant(millis: f64) -> Instant {
+    Instant::from_duration(duration(millis))
 }
 
 pub(super) fn or_negative(duration: Option<Duration>) -> f64 {

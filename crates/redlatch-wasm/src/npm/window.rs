@@ -1,13 +1,12 @@
 //! The admission [`Policy`] of each `Window` in `quorum/window.ts`. JavaScript refers to a policy
 //! by its number. `open_window` and `window_input` return the window's new number of slots.
 
-use redlatch_core::Instant;
 use redlatch_core::internal::load::{self, Lane, Link, Next, Overtaken, Policy, Sample};
 use wasm_bindgen::prelude::*;
 
 use super::host::Core;
 use super::names::{Pick, WindowInput};
-use super::values::{duration, link_of, millis};
+use super::values::{duration, instant, link_of, millis};
 
 #[wasm_bindgen]
 impl Core {
@@ -98,8 +97,4 @@ impl Core {
         let mut policies = self.0.policies.borrow_mut();
         change(policies.get_mut(window).unwrap_or(&mut Policy::new(Link::Sockets)))
     }
-}
-
-fn instant(millis: f64) -> Instant {
-    Instant::from_duration(duration(millis))
 }

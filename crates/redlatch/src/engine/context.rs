@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 use redlatch_core::internal::NodeClock;
 use redlatch_core::internal::wire::{RELEASE, node_time};
 use redlatch_core::wire::{Answer, Args, Compare, Dialect, Form, Value, Wire, WireError};
-use redlatch_core::{CommandId, Hints, Op};
+use redlatch_core::{CommandId, Hints, NodeSet, Op};
 use redlatch_types::Resources;
 
 use crate::clock;
 use crate::node::script::args;
-use crate::node::{ListRegistry, Node, NodeError, resp};
+use crate::node::{ListRegistry, Node, NodeError, Query, resp};
 use crate::sync::lock;
 
 /// The context that all commands of a lock share.
@@ -27,6 +27,11 @@ pub(crate) struct LockContext {
 }
 
 impl LockContext {
+    /// Returns a query about this lock, which `nodes` get.
+    pub(crate) fn query(&self, nodes: NodeSet) -> Query {
+        Query::new(self.resources.names().next().unwrap_or_default(), self.settings.quorum, nodes)
+    }
+
     pub(crate) fn wire(&self, dialect: Dialect) -> Result<Wire<'_>, WireError> {
         Ok(Wire::new(self.resources.keys()?, dialect)?
             .of_application(&self.key_prefix)

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use redlatch_core::{Command, Instant, NodeId};
+use redlatch_core::{Instant, NodeId};
 
 use super::request::Requests;
+use super::status::LockSession;
 use crate::node::Node;
 
 pub(super) struct ReplyDeadlines {
@@ -18,9 +19,9 @@ impl ReplyDeadlines {
         Self { due: vec![None; nodes] }
     }
 
-    pub(super) fn note_command(&mut self, command: &Command) {
-        if let Some(due) = self.due.get_mut(command.id.node().index()) {
-            due.get_or_insert(command.deadline);
+    pub(super) fn expect(&mut self, node: NodeId, deadline: Instant) {
+        if let Some(due) = self.due.get_mut(node.index()) {
+            due.get_or_insert(deadline);
         }
     }
 
@@ -34,19 +35,23 @@ impl ReplyDeadlines {
         self.due.iter().flatten().min().copied()
     }
 
-    /// Marks the nodes that have missed their deadlines as unresponsive.
+    /// Marks the nodes that have missed their deadlines as unresponsive, unless they are only busy.
     pub(super) fn handle_timeout(
         &mut self,
         now: Instant,
         nodes: &[Arc<Node>],
         requests: &Requests,
+        session: &LockSession,
     ) {
         for (index, (node, due)) in nodes.iter().zip(&mut self.due).enumerate() {
+            if due.is_none_or(|at| now < at) {
+                continue;
+            }
+
+            *due = NodeId::new(index).and_then(|id| session.responsive_until(id));
             // Ignore the timeout if the commands were sent on a connection that has since been
             // replaced. `note_timeout` would probe the new connection, although that one works.
-            if due.take_if(|at| now >= *at).is_some()
-                && !requests.are_all_on_replaced_connections(index)
-            {
+            if due.is_none() && !requests.are_all_on_replaced_connections(index) {
                 node.note_timeout();
             }
         }

@@ -35,7 +35,7 @@ impl QueueDeadlines {
         // While the nodes are merely busy, a call stays queued for its whole wait. During an
         // outage, it stays only as long as its attempts would have taken.
         let in_outage = match options.attempts() {
-            _ if !options.can_wait() => node_timeout,
+            _ if !options.can_wait() => node_timeout.max(options.outage_wait()),
             Some(attempts) => {
                 let (_, delay) = config.retry().delays();
                 let retries = node_timeout.saturating_add(delay).saturating_mul(attempts.get() - 1);

@@ -125,7 +125,7 @@ impl Node {
             // Take the mutex, so that a connection that stays dead gets one `PTTL` at a time,
             // however many locks wait.
             let _guard = connection.catch_up_lock.lock().await;
-            match self.send_unnoted(connection, command.clone()).await {
+            match self.send_unnoted(connection, command.clone()).1.await {
                 Err(error) if error.is_timeout() => clock::sleep(CATCH_UP_DELAY).await,
                 reply => return drop(self.note_reply(connection, reply)),
             }

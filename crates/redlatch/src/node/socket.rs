@@ -9,13 +9,14 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{RedisConnectionInfo, RedisResult, Value};
-use redlatch_core::CommandId;
+use redlatch_core::{CommandId, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
@@ -24,6 +25,7 @@ use super::batch::{Batcher, Parts};
 use super::error::NodeError;
 use super::resp::{self, Rest, frame_len, unexpected};
 use super::{Inbox, LockId, Message, Progress};
+use crate::clock;
 use crate::stream::Stream;
 use crate::sync::lock;
 use crate::transport::Messages;
@@ -103,6 +105,8 @@ struct Shared {
     queue: Mutex<Queue>,
     /// Wakes the task when a write would block.
     is_full: Notify,
+    /// When a reply last arrived, in nanoseconds of our clock, or 0 if none has.
+    replied_at: AtomicU64,
     inbox: Inbox,
 }
 
@@ -166,7 +170,8 @@ impl Socket {
         // `new` returns, the connection has read all its replies, so it can be dropped.
         drop(MultiplexedConnection::new(settings, Limited::new(stream.clone())).await?);
 
-        let shared = Shared { stream, queue: Mutex::default(), is_full: Notify::new(), inbox };
+        let (queue, replied_at) = Default::default();
+        let shared = Shared { stream, queue, is_full: Notify::new(), replied_at, inbox };
         let shared = Arc::new(shared);
         let task = tokio::spawn(shared.clone().serve()).abort_handle();
         Ok(Self(Arc::new(Handle { shared, task })))
@@ -221,6 +226,10 @@ impl Socket {
     /// Enables batches. Call this only after checking that the server is not a sharding proxy.
     pub(crate) fn allow_batches(&self) {
         lock(&self.0.shared.queue).batcher.is_allowed = true;
+    }
+
+    pub(super) fn replied_at(&self) -> Instant {
+        Instant::from_nanos(self.0.shared.replied_at.load(Ordering::Relaxed))
     }
 
     pub(crate) fn is_broken(&self) -> bool {
@@ -310,6 +319,7 @@ impl Shared {
             Err(error) => return Err(error.into()),
         }
 
+        let now = clock::now();
         let mut rest = &input.bytes[..input.len];
         loop {
             rest = &rest[input.unwanted.skip(rest)?..];
@@ -331,6 +341,7 @@ impl Shared {
             let Some(recipient) = lock(&self.queue).pop() else {
                 return Err(unexpected("an answer without a command"));
             };
+            self.replied_at.store(now.as_nanos(), Ordering::Relaxed);
             self.deliver(recipient, reply);
         }
 

@@ -17,8 +17,8 @@ use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem};
 use crate::engine::LockContext;
 use crate::guard::Guard;
-use crate::inspect::{query, run};
-use crate::node::{Connection, Node, NodeError};
+use crate::inspect::run;
+use crate::node::{Connection, Node, NodeError, Query};
 use crate::recorder::End;
 
 impl Redlatch {
@@ -143,14 +143,24 @@ impl Mark {
     }
 
     fn send(&self, round: MarkRound) {
+        if round.nodes.is_empty() {
+            return;
+        }
+
+        // A fill is no repetition either: no node gets two.
+        let is_first = self.marking.rounds <= 1 || round.is_fill;
+        let query =
+            |key: &Arc<LockContext>| key.query(self.marking.quorum.nodes()).urgent(is_first);
+        let queries: Arc<[Query]> = self.keys.iter().map(query).collect();
+
         for id in round.nodes {
-            let keys = self.keys.clone();
+            let (keys, queries) = (self.keys.clone(), queries.clone());
             let token = self.token;
             let store_all = async move {
                 let mut is_stored = true;
-                for key in &*keys {
+                for (key, query) in keys.iter().zip(&*queries) {
                     let node = &key.nodes[id.index()];
-                    let result = store(node, key, round, token).await;
+                    let result = store(node, key, query, round, token).await;
                     is_stored &= result.map_err(|error| error.explained(node.name()))?;
                 }
                 Ok(is_stored)
@@ -168,17 +178,19 @@ impl Mark {
 async fn store(
     node: &Arc<Node>,
     key: &LockContext,
+    query: &Query,
     round: MarkRound,
     token: Token,
 ) -> Result<bool, NodeError> {
-    query(node, move |connection: Connection| async move {
-        let is_stored = run(key, node, &connection, round.op(token)).await?;
-        if is_stored || round.is_fill || key.dialect.has_scripts(connection.compare) {
-            return Ok(is_stored);
-        }
+    query
+        .run(node, move |connection: Connection| async move {
+            let is_stored = run(key, node, &connection, round.op(token)).await?;
+            if is_stored || round.is_fill || key.dialect.has_scripts(connection.compare) {
+                return Ok(is_stored);
+            }
 
-        // `SET … IFEQ` compares with one value. The key may hold the marker of an earlier round.
-        run(key, node, &connection, round.op(token.done())).await
-    })
-    .await
+            // `SET … IFEQ` compares with one value. The key may hold the marker of an earlier round.
+            run(key, node, &connection, round.op(token.done())).await
+        })
+        .await
 }

@@ -1,6 +1,7 @@
 //! Runs a job once, although many replicas of a program start it.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -201,7 +202,8 @@ impl Redlatch {
                 Step::Attempt { after } => {
                     self.sleep(after).await?;
                     let cleanup = Some(cleanups.add());
-                    let claim = self.start(name.clone(), options.for_claim(), cleanup, None)?.await;
+                    let for_claim = options.for_claim(contest.outage_wait(clock::now()));
+                    let claim = self.start(name.clone(), for_claim, cleanup, None)?.await;
                     let guard = match claim {
                         Ok(claim) => self.prolong(claim, &options, &mut contest, cleanups).await,
                         Err(error) => Err(error),
@@ -274,10 +276,11 @@ impl Redlatch {
         let context = self.context(name);
         context.resources.keys()?;
 
+        let query = Arc::new(context.query(nodes));
         let read = |id: NodeId| {
-            let context = context.clone();
+            let (context, query) = (context.clone(), query.clone());
             self.spawn(async move {
-                (id, inspect::inspect_node(&context, &context.nodes[id.index()]).await)
+                (id, inspect::inspect_node(&context, &query, &context.nodes[id.index()]).await)
             })
         };
 

@@ -12,7 +12,7 @@ use redlatch_types::{Error, Resources, Vote};
 use crate::client::Redlatch;
 use crate::engine::{LockContext, command};
 use crate::lease::LeaseParts;
-use crate::node::{Connection, Node, NodeError, resp};
+use crate::node::{Connection, Node, NodeError, Query, resp};
 use crate::{clock, inspect};
 
 impl Redlatch {
@@ -120,9 +120,9 @@ impl Redlatch {
 
 /// Reads these keys on a node.
 async fn read(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Vec<Sighting>, Vote> {
-    let mut sightings = Vec::new();
+    let (query, mut sightings) = (Query::administrative(), Vec::new());
     for key in keys {
-        sightings.push(inspect::inspect_node(key, node).await.map_err(|it| failure(&it))?);
+        sightings.push(inspect::inspect_node(key, &query, node).await.map_err(|it| failure(&it))?);
     }
     Ok(sightings)
 }
@@ -132,7 +132,8 @@ async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], op: Op) -> Result<
     let mut is_replaced = false;
     for key in keys {
         let replace = |connection| replace_key(node, connection, key, op);
-        is_replaced |= inspect::query(node, replace).await.map_err(|it| failure(&it))?;
+        is_replaced |=
+            Query::administrative().run(node, replace).await.map_err(|it| failure(&it))?;
     }
     Ok(is_replaced)
 }

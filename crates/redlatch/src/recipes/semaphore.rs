@@ -1,15 +1,15 @@
 //! Lets a limited number of clients do something at the same time.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use redlatch_core::NodeId;
 use redlatch_core::internal::load::Link;
 use redlatch_core::internal::recipes::semaphore::{
     self, EXTRA_SEARCHES, SEARCHES_PER_PERMIT, Search,
 };
 use redlatch_core::wire::Compare;
+use redlatch_core::{NodeId, NodeSet};
 use redlatch_types::internal::{Permits, find_permit};
 use redlatch_types::{Error, Options};
 use tokio::sync::Semaphore as Line;
@@ -18,8 +18,8 @@ use crate::client::Redlatch;
 use crate::diagnostic::Problem;
 use crate::ending::Cleanups;
 use crate::guard::{Guard, LeaseView};
-use crate::node::{Node, lookup};
-use crate::{clock, inspect};
+use crate::node::{Node, Query, lookup};
+use crate::{clock, sync};
 
 /// At most N holders at a time, each with a fence. [`Redlatch::semaphore`] creates one. Cheap to
 /// clone.
@@ -112,7 +112,9 @@ impl Semaphore {
         let lock = |it, options, _| async move {
             redlatch.start(permits.lock(it), options, Some(cleanups.add()), None)?.await
         };
-        let found = find_permit(search, &options, elapsed, lock, |it, at, _| self.read(it, at));
+        let round = &Mutex::new(None);
+        let read = |node, after, _| self.read(node, after, round);
+        let found = find_permit(search, &options, elapsed, lock, read);
         let found = redlatch.inner.closing.interrupt(found).await.flatten();
         let found = cleanups.conclude(found).await;
 
@@ -196,18 +198,33 @@ impl Semaphore {
         });
     }
 
-    async fn read(&self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
+    /// Reads all permits on a node. `round` has the latest query, and the nodes that have got it.
+    async fn read(
+        &self,
+        id: NodeId,
+        after: Duration,
+        round: &Mutex<Option<(Arc<Query>, NodeSet)>>,
+    ) -> Option<Vec<Vec<u8>>> {
         let inner = &self.redlatch.inner;
-        let mut command = redis::Cmd::new();
         self.redlatch.sleep(after).await.ok()?;
-        command.arg(self.permits.read_command(&inner.key_prefix));
+        let args = self.permits.read_command(&inner.key_prefix);
 
-        let node = inner.nodes[node.index()].clone();
+        let query = {
+            let mut round = sync::lock(round);
+            round.take_if(|(_, nodes)| nodes.contains(id));
+            let key = args.get(1)?;
+            let new =
+                || (Query::new(key, inner.quorum, inner.quorum.nodes()).into(), NodeSet::EMPTY);
+            let (query, nodes) = round.get_or_insert_with(new);
+            nodes.insert(id);
+            query.clone()
+        };
+
+        let node = inner.nodes[id.index()].clone();
+        let command = redis::Cmd::new().arg(args).clone();
         let reply = self.redlatch.spawn(async move {
-            let node = &node;
-            let command = &command;
-            inspect::query(node, |it| async move { Ok(node.send(&it, command.clone()).await?) })
-                .await
+            let (node, command) = (&node, &command);
+            query.run(node, |it| async move { Ok(node.send(&it, command.clone()).await?) }).await
         });
 
         // A free permit has no key, and its nil reply is converted to an empty `Vec`.

@@ -2,6 +2,7 @@
 //! with its own faults and planted bugs. Run with `--nocapture` to see the figures.
 
 mod blips;
+mod busy;
 mod endpoint;
 mod kernel;
 mod lists;

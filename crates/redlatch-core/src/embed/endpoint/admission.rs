@@ -377,6 +377,7 @@ impl Endpoint {
     }
 
     fn notify(&mut self, lock: LockId) {
+        self.note_progress(lock);
         for node in self.quorum.nodes() {
             let Some(entry) = self.locks.get_mut(&lock) else { return };
             let was_waiting = entry.session.is_waiting();
@@ -397,6 +398,7 @@ impl Endpoint {
     fn use_slot(&mut self, lock: LockId) {
         let proposal = self.proposal();
         let cold = self.cold_nodes(self.now);
+        self.note_progress(lock);
         let Some(entry) = self.locks.get_mut(&lock) else { return self.admission.free_slot(lock) };
 
         if let Some(call) = entry.call.take() {
@@ -420,7 +422,9 @@ impl Endpoint {
         let last_id = self.last_id;
         self.drain(lock);
         let has_sent = self.last_id != last_id;
-        if !has_sent {
+        // An attempt also keeps its slot while its commands are withheld (R9).
+        let is_attempt = |entry: &Entry| entry.session.slot_use() != SlotUse::Idle;
+        if !has_sent && !self.locks.get(&lock).map(AsRef::as_ref).is_some_and(is_attempt) {
             self.admission.free_slot(lock);
         }
     }

@@ -127,7 +127,10 @@ export class QuarantinedError extends AcquireError {
     }
 }
 
-/** The wait timed out in the middle of an attempt. */
+/**
+ * The wait ended during an attempt, before anything showed why the lock was unavailable. If it ends
+ * during an outage, the call fails with a `NoQuorumError` instead.
+ */
 export class DeadlineExceededError extends AcquireError {
     override readonly name = "DeadlineExceededError";
 }

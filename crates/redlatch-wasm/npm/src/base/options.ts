@@ -68,8 +68,12 @@ export interface LockOptions {
      */
     readonly retryDelay?: readonly [min: number, max: number];
     /**
-     * How long a node may take to reply. Default: a tenth of the ttl, but 50 ms to 500 ms. With
-     * nodes behind HTTP, and in Workers, a third of the ttl, but at most 1.5 s.
+     * How long a node may be silent while a command waits for its reply. Default: a tenth of the
+     * ttl, but 50 ms to 500 ms. With nodes behind HTTP, and in Workers, a third of the ttl, but at
+     * most 1.5 s.
+     *
+     * A node that works off the client's earlier commands is not silent. Where replies have no
+     * order, as over HTTP or in a pool, this is the whole time that a command may take.
      */
     readonly nodeTimeout?: number;
     /** Grants the lock only if it then has more than this much time left. */

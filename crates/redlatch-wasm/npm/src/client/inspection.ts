@@ -47,7 +47,7 @@ const FLAGS: { readonly [content: number]: keyof Inspection } = {
 /** @internal */
 export async function inspect(context: Context, names: readonly string[]): Promise<Inspection> {
     const wantsFence = true;
-    const replies = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
+    const replies = await inspectNodes(context, names, ASK_TIMEOUT, undefined, { wantsFence });
     const nodes = context.nodes.map(({ name }, index) => nodeSightingOf(name, replies[index]));
 
     // `node` is the index of a node that has the same token as a majority. If no token has a

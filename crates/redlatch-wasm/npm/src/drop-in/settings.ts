@@ -20,7 +20,7 @@ export interface Settings {
      */
     readonly automaticExtensionThreshold: number;
     /**
-     * How long a server may take to reply. By default, a single server gets half of the lock's
+     * How long a server may be silent. By default, a single server gets half of the lock's
      * duration, up to 5 s. With several servers, each gets a tenth of it, between 50 and 500 ms.
      */
     readonly nodeTimeout?: number;

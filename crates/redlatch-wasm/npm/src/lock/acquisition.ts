@@ -160,7 +160,9 @@ export class Acquisition implements Waiter {
         if (this.#hasSpentDefaultBudget()) noteSpentBudget(error);
 
         // An attempt that was cut short keeps its slot until its replies have arrived.
-        if (kind === EventKind.FailedDeadline) attempts.cancel();
+        const { context, sender } = this.hold;
+        const wasCutShort = context.core.was_cut_short(sender.lock as number);
+        if (kind === EventKind.FailedDeadline || wasCutShort) attempts.cancel();
         else this.#noteVerdict(votes);
         this.#fail(error);
     }

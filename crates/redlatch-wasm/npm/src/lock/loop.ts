@@ -49,6 +49,14 @@ export class LockLoop implements Output {
         this.hold.send(id, node, op, timeout);
     }
 
+    repliedAt(node: number): number {
+        return this.hold.sender.repliedAt(node);
+    }
+
+    probe(node: number): void {
+        this.hold.context.nodes[node]?.probe();
+    }
+
     /** Receives one node's vote for the next event. The module reports the nodes in order. */
     response(answer: Answer, remaining: number, error: NodeError | undefined): void {
         const peer = this.hold.context.nodes[this.#votes.length] as Peer;

@@ -7,7 +7,6 @@ import type { NodeError } from "../base/error.js";
 import { timeoutError } from "../base/node-error.js";
 import type { Signal } from "../base/node.js";
 import type { Platform } from "../base/runtime.js";
-import type { Backlog } from "../peers/backlog.js";
 import type { Peer } from "../peers/peer.js";
 
 /** Observes how each node votes, for statistics. @internal */
@@ -24,9 +23,14 @@ export interface VoteRecorder {
     end(): void;
 }
 
+/** The lock that has sent a round. @internal */
+interface Owner {
+    busyFor(nodes: number): number;
+}
+
 /**
  * A release's timeout is split into this many consecutive timers. A blocked event loop uses up only
- * one of them, which leaves time to read the replies.
+ * one of them, which leaves time to read the replies of a node that has no ordered connection.
  */
 const RELEASE_STEPS = 8;
 
@@ -75,28 +79,38 @@ export class Round {
      */
     isUndone = false;
     readonly timeout: number;
+    readonly #owner: Owner;
     readonly #platform: Platform;
     #options: SendOptions | undefined;
     #controller: AbortController | undefined;
     #timer: Timer | undefined;
     #pending = 0;
-    /**
-     * The `Backlog` of each node that has yet to reply to this release. Only nodes with `isOrdered`
-     * have an entry.
-     */
-    readonly #backlogs: (Backlog | undefined)[] = [];
+    /** Bit mask of the nodes that have yet to reply. */
+    #awaited = 0;
     #hasTimedOut = false;
     /** Set while the application waits for the release's outcome. */
     #onChange: (() => void) | undefined;
 
-    constructor(platform: Platform, op: Op, timeout: number, recorder: VoteRecorder | undefined) {
+    constructor(
+        owner: Owner,
+        platform: Platform,
+        op: Op,
+        timeout: number,
+        recorder: VoteRecorder | undefined,
+    ) {
+        this.#owner = owner;
         this.#platform = platform;
         this.op = op;
         this.isRelease = op === Op.Release;
         this.timeout = timeout;
         this.recorder = recorder;
 
-        if (recorder || this.isRelease) this.#startTimer();
+        if (recorder) this.#startTimer();
+    }
+
+    /** Whether the round has a timer, which may outlast the module's deadline. */
+    get isTimed(): boolean {
+        return this.#timer !== undefined;
     }
 
     /**
@@ -112,7 +126,7 @@ export class Round {
 
     /**
      * The signal that aborts when the round times out. Reading it starts the round's timer, unless
-     * that is already running, as it is for a release or a round with a recorder.
+     * that is already running.
      */
     get signal(): Signal {
         this.#controller ??= this.#platform.newController();
@@ -120,15 +134,16 @@ export class Round {
         return this.#controller.signal as Signal;
     }
 
-    onSend(node: number, { isOrdered, backlog }: Peer): void {
-        if (isOrdered && this.isRelease) this.#backlogs[node] = backlog;
+    onSend(node: number, { isOrdered }: Peer): void {
+        if (this.isRelease && !isOrdered) this.#startTimer();
+        this.#awaited |= 1 << node;
         this.#pending += 1;
         this.recorder?.onSend(node);
     }
 
     onReply(node: number, vote: Answer, error: NodeError | undefined): void {
         this.#pending -= 1;
-        this.#backlogs[node] &&= undefined;
+        this.#awaited &= ~(1 << node);
         if (this.#pending === 0) clearTimeout(this.#timer);
 
         this.recorder?.vote(node, vote, error);
@@ -137,6 +152,7 @@ export class Round {
 
     /** Calls `callback` as soon as it is known whether `needed` nodes deleted the key in time. */
     onVerdict(needed: number, callback: (isDeleted: boolean) => void): void {
+        if (this.#pending > 0) this.#startTimer();
         keepProcess(this.#timer, true);
 
         this.#onChange = () => {
@@ -168,17 +184,11 @@ export class Round {
 
     /** Times the round out after `steps` consecutive timers of `ms` each. */
     #timeOutAfter(steps: number, ms: number): void {
-        const repliesBefore = this.#backlogs.map((backlog) => backlog?.replies);
-
         this.#timer = this.#platform.wakeAfter(ms, () => {
-            // If a node has replied to earlier commands since this timer started, restart the whole
-            // timeout, split into two timers. That node is responsive: the client has simply sent
-            // more commands than it can read replies to in time.
-            const isCatchingUp = this.#backlogs.some(
-                (backlog, node) => backlog && backlog.replies > (repliesBefore[node] ?? Infinity),
-            );
-            if (isCatchingUp) return this.#timeOutAfter(2, this.timeout / 2);
             if (steps > 1) return this.#timeOutAfter(steps - 1, ms);
+
+            const busyFor = this.#owner.busyFor(this.#awaited);
+            if (busyFor > 0) return this.#timeOutAfter(1, busyFor);
 
             this.#hasTimedOut = true;
             this.#controller?.abort(timeoutError());

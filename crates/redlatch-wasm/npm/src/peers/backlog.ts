@@ -8,8 +8,6 @@ import { MAX_BACKLOG } from "../base/constants.js";
 const PROBE_MS = 1000;
 
 export class Backlog {
-    /** How many lock commands have completed on the node, with a reply or an error. */
-    replies = 0;
     /** The sequence numbers of the latest sent acquire, and of the latest completed acquire. */
     #sent = 0;
     #ended = 0;
@@ -26,7 +24,6 @@ export class Backlog {
 
     /** Records a completed command. Its sequence number is 0 unless it is an acquire. */
     noteEnd(number: number): void {
-        this.replies += 1;
         this.#ended = Math.max(this.#ended, number);
     }
 

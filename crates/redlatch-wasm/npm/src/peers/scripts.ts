@@ -16,6 +16,19 @@ import { afterRelease } from "../nodes/shared.js";
 import { withRetry } from "./retry.js";
 
 /**
+ * Sends a command. It never modifies `args`, and never throws synchronously. A failed script call
+ * is retried in another way, such as `EVAL` after `NOSCRIPT`, unless `isWanted` returns `false`.
+ */
+export type Send = (
+    args: readonly string[],
+    options: { signal: Signal },
+    isWanted?: () => boolean,
+) => Promise<Reply>;
+
+/** Called for a reply that does not complete its command, because the command is sent again. */
+export type OnResent = (args: readonly string[]) => void;
+
+/**
  * Caches a command's name and script argument, keyed by `call` and SHA. Decoding a script's source
  * for each command would be slow.
  */
@@ -34,6 +47,7 @@ export class ScriptCalls {
     retries = 0;
     readonly #core: Core;
     readonly #node: Node;
+    readonly #onResent: OnResent;
     readonly #transport: Pick<Node, "send">;
     /** The `ScriptCall` that last worked. */
     #remembered: number;
@@ -49,9 +63,10 @@ export class ScriptCalls {
     /** For each script, the value of `retries` when its source was last sent after `NOSCRIPT`. */
     readonly #sources = new Map<string, number>();
 
-    constructor(core: Core, node: Node) {
+    constructor(core: Core, node: Node, onResent: OnResent) {
         this.#core = core;
         this.#node = node;
+        this.#onResent = onResent;
         // Add retries only over HTTP. A long-lived connection replays its own commands, in order.
         this.#transport = node.isHttp ? { send: withRetry(node) } : node;
         this.#remembered = node.prefersHashes ? BY_HASH : BY_TEXT;
@@ -94,6 +109,7 @@ export class ScriptCalls {
                 }
 
                 this.retries += 1;
+                this.#onResent(args);
                 const isFirstMiss =
                     retry === undefined && call === BY_HASH && /NOSCRIPT/.test(message);
                 const follows = isFirstMiss && !this.#claimSource(sha1, retriesBefore);

@@ -29,7 +29,7 @@ export async function withHolder(
     const node = context.nodes[error.votes.findIndex(({ vote }) => vote === "rejected")];
     if (!node || isVetoed(error) || names.some((name) => context.held.has(name))) return error;
     const timeout = ASK_TIMEOUT / 4;
-    const [key] = await inspectNodes({ ...context, nodes: [node] }, names, timeout);
+    const [key] = await inspectNodes(context, names, timeout, undefined, { nodes: [node] });
     const content = key?.holder && contentOf(context, key);
     const heldBy = (holder: string): ContendedError =>
         new ContendedError(quoted(names), error.votes, error.retryAfter, false, holder);

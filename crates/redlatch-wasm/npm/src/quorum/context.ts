@@ -85,7 +85,9 @@ export function createContext(
     const ofHttp = sharesRequests ? Link.Pipelines : Link.Requests;
     const link = isHttp ? ofHttp : Link.Sockets;
 
-    const peers = nodes.map((node, index) => peerOf(core, node, names[index] as string, keyPrefix));
+    const peers = nodes.map((node, index) =>
+        peerOf(core, clock, node, names[index] as string, keyPrefix),
+    );
     const followsRestarts = !restartGuard && !hasIsolatedRequests();
 
     return {

@@ -40,7 +40,7 @@ import type { Adopted, Hold } from "../lock/hold.js";
 import { Lock } from "../lock/lock.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
-import { inspectNodes, keyOf } from "../quorum/inspect.js";
+import { type Sighting, inspectNodes, keyOf } from "../quorum/inspect.js";
 import { noQuorum, noteSpentBudget } from "../quorum/votes.js";
 import { extraRequests, failureOf, keyIn, nextStep, pause, withCore } from "./shared.js";
 
@@ -107,8 +107,9 @@ export async function compete(entry: Entry): Promise<Lock | Skipped> {
 
 /** Makes one attempt for a call that began at `since`. */
 async function attempt(entry: Entry, since: number, extras: Extras): Promise<Lock | FailedAttempt> {
-    const { redlatch, context, name, keep, ttl, maxWait = 0, options } = entry;
+    const { redlatch, context, name, keep, ttl, maxWait = -1, options } = entry;
     const isClaim = keep >= MIN_KEEP;
+    const outageWait = context.core.outage_wait(keep, maxWait);
 
     let lock: Lock;
     try {
@@ -123,7 +124,7 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
             beginBy: since + (keep + options.wait) / 2,
             // A majority has accepted a postponed attempt, so any other run begins after it.
             maxPostponement: keep / 2,
-            maxOutage: since + maxWait - context.clock.performance(),
+            maxOutage: since + outageWait - context.clock.performance(),
         });
     } catch (error) {
         if (!(error instanceof AcquireError) || error instanceof OverloadedError) throw error;
@@ -201,12 +202,13 @@ export async function readStateUntil(
 ): Promise<Progress> {
     let progress = Progress.Open;
     const timeout = contest.contest_read_timeout();
-    await inspectNodes({ ...context, nodes }, [name], timeout, (replies, index) => {
+    const isEnough = (replies: (Sighting | undefined)[], index: number): boolean => {
         const key = keyIn(replies[index]);
         const node = context.nodes.indexOf(nodes[index] as Peer);
         if (key) progress = contest.contest_sighting(...keyOf(key), node);
         return progress >= goal;
-    });
+    };
+    await inspectNodes(context, [name], timeout, isEnough, { nodes });
     return progress;
 }
 

@@ -44,7 +44,7 @@ export async function holder(redlatch: Client, resource: string): Promise<Holder
 
     const names = namesOf(resource);
     const wantsFence = true;
-    const replies = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
+    const replies = await inspectNodes(context, names, ASK_TIMEOUT, undefined, { wantsFence });
     const agreed = replies[agreement(context, replies)];
     if (!agreed?.holder || contentOf(context, agreed) !== Content.Lock) return undefined;
 

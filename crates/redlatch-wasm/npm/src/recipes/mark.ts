@@ -10,7 +10,7 @@ import { encode } from "../base/text.js";
 import { type Core, withOutput } from "../base/wasm.js";
 import { keepAlive } from "../lock/lifetime.js";
 import type { Lock } from "../lock/lock.js";
-import { query } from "../peers/query.js";
+import { Query } from "../peers/query.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
 import { type Step, borrowCore, nextStep } from "./shared.js";
@@ -165,9 +165,12 @@ class Mark {
     }
 
     #send([, , nodes, ttl]: Step, isFill: boolean): void {
+        if (nodes === 0) return;
+
+        const query = new Query(this.#context, this.#timeout);
         for (const [index, node] of this.#context.nodes.entries()) {
             if (!(nodes & (1 << index))) continue;
-            const command = this.#store(node, ttl, isFill).then((isStored) => {
+            const command = this.#store(query, node, ttl, isFill).then((isStored) => {
                 this.#pending.delete(command);
                 this.#advance(isStored === undefined ? -1 : index, isStored);
             });
@@ -176,7 +179,12 @@ class Mark {
     }
 
     /** Resolves to whether the node has the mark, or to `undefined` if the reply does not count. */
-    async #store(node: Peer, ttl: number, isFill: boolean): Promise<boolean | undefined> {
+    async #store(
+        query: Query,
+        node: Peer,
+        ttl: number,
+        isFill: boolean,
+    ): Promise<boolean | undefined> {
         const { hold, resources } = this.#lock;
         const key = encode(this.#context.keyPrefix + resources[0]);
         const [, command = []] = withOutput((output) =>
@@ -184,7 +192,9 @@ class Mark {
         );
 
         try {
-            const reply = await query(node, command, this.#timeout, { endsLock: true });
+            // A node that hangs stores its first mark when it resumes.
+            const isUrgent = isFill || !this.errors.has(node);
+            const reply = await query.send(node, command, { endsLock: true, isUrgent });
             this.errors.delete(node);
             // Don't report a rejected fill, or the core would repeat those of `afterRelease`.
             return isFill ? Boolean(reply) || undefined : `${reply}` === "1";

@@ -23,7 +23,7 @@ import type { Client } from "../client/client.js";
 import { type Work, workAndRelease, workOf } from "../client/work.js";
 import type { Extras } from "../lock/call.js";
 import type { Lock } from "../lock/lock.js";
-import { query, queryAll } from "../peers/query.js";
+import { Query, queryAll } from "../peers/query.js";
 import type { Context } from "../quorum/context.js";
 import { noteSpentBudget } from "../quorum/votes.js";
 import {
@@ -391,13 +391,15 @@ class Search {
 
         const command = ["MGET", ...this.locks.map((name) => keyPrefix + name)];
         const timeout = this.options.nodeTimeout ?? this.core.search_read_timeout();
+        const count = nodes.filter((_, index) => (queried >> index) & 1).length;
+        const query = new Query(this.context, timeout, count);
         let isEnough = false;
         await new Promise((resolve) => {
             const reads = nodes.map(async (node, index) => {
                 const isQueried = (queried >> index) & 1;
                 if (!isQueried) return;
 
-                const keys = (await query(node, command, timeout)) as unknown[];
+                const keys = (await query.send(node, command)) as unknown[];
 
                 // Ignore a late reply. By now, `core` may be in its next read, or be serving
                 // another call.

@@ -199,8 +199,9 @@ impl Redlatch {
                     let slot = self.admit(lane, &name, &left, begin_by).await?;
                     lane = Lane::Retry;
 
-                    let claim =
-                        self.start_in(slot, name.clone(), &options.for_claim(), spent).await;
+                    let claim = self
+                        .start_in(slot, name.clone(), &options.for_claim(Duration::ZERO), spent)
+                        .await;
                     let guard = match claim {
                         Ok(claim) => self.prolong(claim, &options, &mut contest).await,
                         Err(error) => Err(error),

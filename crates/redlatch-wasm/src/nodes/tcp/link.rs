@@ -3,15 +3,19 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::rc::{Rc, Weak};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_channel::oneshot;
+use redlatch_core::Instant;
 use redlatch_core::internal::Server;
 use redlatch_core::internal::connecting::{
     WORKER_HANDSHAKES, WORKER_HELD_IDLE, WORKER_IDLE, WORKER_MAX_PAUSE, WORKER_MIN_PAUSE,
 };
 use redlatch_core::internal::resp::{Frame, Item, encode};
+use redlatch_core::internal::silence::{self, MAX_PROLONGED};
 use redlatch_core::internal::wire::{Diagnosis, STALE_CONNECTION};
 use wasm_bindgen::JsValue;
 use wasm_bindgen_futures::spawn_local;
@@ -20,7 +24,7 @@ use super::advice::{self, Step};
 use super::socket::Socket;
 use crate::invocation::steady;
 use crate::nodes::timer::{OnDrop, within};
-use crate::nodes::{NodeError, Purpose, Value};
+use crate::nodes::{NodeError, Progress, Purpose, Value};
 
 /// The cap on the reconnect backoff for the last attempt of a wait. With a lower cap, quick retries
 /// would open connections too often.
@@ -46,10 +50,24 @@ enum Takes {
 struct Command {
     bytes: Vec<u8>,
     purpose: Purpose,
-    caller: oneshot::Sender<Result<Value, NodeError>>,
+    /// Identical releases share one command.
+    callers: Vec<oneshot::Sender<Result<Value, NodeError>>>,
+}
+
+impl Command {
+    fn is_abandoned(&self) -> bool {
+        self.callers.iter().all(oneshot::Sender::is_canceled)
+    }
+
+    fn complete(self, result: &Result<Value, NodeError>) {
+        for caller in self.callers {
+            let _gone = caller.send(result.clone());
+        }
+    }
 }
 
 pub(super) struct Link {
+    number: u64,
     server: Rc<Server>,
     binding: Option<JsValue>,
     socket: Socket,
@@ -71,7 +89,8 @@ pub(super) struct Link {
     refusal: OnceCell<NodeError>,
     /// The commands that await a reply.
     commands: RefCell<VecDeque<Command>>,
-    replies: Cell<u64>,
+    /// When the latest reply arrived, or zero if none has.
+    replied_at: Cell<Duration>,
     idle_time: Cell<Duration>,
     /// Why the link could not connect, or why its connection ended.
     error: OnceCell<NodeError>,
@@ -90,6 +109,8 @@ impl Link {
         binding: Option<JsValue>,
         old: Option<&Rc<Self>>,
     ) -> Result<Self, NodeError> {
+        static OPENED: AtomicU64 = AtomicU64::new(0);
+
         let stalled = old.map(Self::retire).unwrap_or_default();
         let socket = Socket::connect(&server.node.address, server.node.needs_tls, binding.as_ref())
             .map_err(|text| {
@@ -101,6 +122,7 @@ impl Link {
         let awaits_auth = has_database || old.is_some_and(|it| it.next_awaits_auth());
 
         Ok(Self {
+            number: OPENED.fetch_add(1, Ordering::Relaxed),
             server,
             binding,
             socket,
@@ -113,7 +135,7 @@ impl Link {
             awaits_copies: Cell::new(false),
             refusal: OnceCell::new(),
             commands: RefCell::default(),
-            replies: Cell::new(0),
+            replied_at: Cell::new(Duration::ZERO),
             idle_time: Cell::new(WORKER_IDLE),
             error: OnceCell::new(),
             failed_at: OnceCell::new(),
@@ -200,9 +222,9 @@ impl Link {
     /// pending there.
     pub(super) fn copy_release(&self, args: &[Vec<u8>]) {
         for link in self.stalled.iter().filter_map(Weak::upgrade).filter(|it| it.is_served.get()) {
-            let (bytes, caller) = (encode(args), oneshot::channel().0);
+            let bytes = encode(args);
             link.socket.write(&bytes);
-            let command = Command { bytes, purpose: Purpose::Release, caller };
+            let command = Command { bytes, purpose: Purpose::Release, callers: Vec::new() };
             link.commands.borrow_mut().push_back(command);
         }
     }
@@ -223,31 +245,89 @@ impl Link {
 
         let bytes = encode(args);
         let is_ready = self.is_writable();
-        if is_ready {
-            self.note_sent(purpose);
-            self.socket.write(&bytes);
-        }
-
         let (caller, reply) = oneshot::channel();
-        self.commands.borrow_mut().push_back(Command { bytes, purpose, caller });
+        self.enqueue(bytes, purpose, caller);
         if !self.is_served.replace(true) {
             spawn_local(self.clone().serve(timeout.max(HANDSHAKES)));
         }
 
-        let replies_before = self.replies.get();
-        if let Some(Ok(reply)) = within(timeout, reply).await {
+        let sent = steady();
+        if let Some(Ok(reply)) = self.until_silent(purpose, timeout, reply).await {
             return reply;
         }
 
         // Count the link as stalled only if the command was written immediately, and no reply has
-        // arrived since. Handshakes that outlast a short timeout are not a stall.
-        let is_stalled = is_ready && self.replies.get() == replies_before;
+        // arrived for its timeout. Handshakes that outlast a short timeout are not a stall.
+        let is_stalled =
+            is_ready && self.replied_at.get() + timeout <= steady().max(sent + timeout);
         if is_stalled && self.takes.get() != Takes::Nothing {
             let awaits_release = purpose != Purpose::Release || self.has_acquirer();
             self.takes.set(if awaits_release { Takes::Releases } else { Takes::Nothing });
         }
         self.choose_idle_time(purpose, None);
         Err(self.timeout_error(timeout))
+    }
+
+    /// Writes a command, or holds it back until the link is writable.
+    fn enqueue(
+        &self,
+        bytes: Vec<u8>,
+        purpose: Purpose,
+        caller: oneshot::Sender<Result<Value, NodeError>>,
+    ) {
+        /// How far back to look for the same release. A lock's releases follow each other closely.
+        const RECENT: usize = 1_024;
+
+        // R9: let a repeated release share the reply that is still to come. The first release runs
+        // after each acquire that has replied here, which is all that R6 needs.
+        let mut commands = self.commands.borrow_mut();
+        if purpose == Purpose::Release
+            && let Some(same) = commands.iter_mut().rev().take(RECENT).find(|it| it.bytes == bytes)
+        {
+            same.callers.retain(|it| !it.is_canceled());
+            return same.callers.push(caller);
+        }
+
+        if self.is_writable() {
+            self.note_sent(purpose);
+            self.socket.write(&bytes);
+        }
+        commands.push_back(Command { bytes, purpose, callers: vec![caller] });
+    }
+
+    /// R9: waits for `reply` until the connection has been silent for `timeout`.
+    async fn until_silent<T>(
+        &self,
+        purpose: Purpose,
+        timeout: Duration,
+        reply: impl Future<Output = T>,
+    ) -> Option<T> {
+        // A lock limits the wait for its own commands, and their late replies are useful.
+        let is_query = matches!(purpose, Purpose::Mark | Purpose::Other);
+        let limit = if is_query { MAX_PROLONGED } else { Duration::MAX };
+
+        let sent = Instant::from_duration(steady());
+        let (mut now, mut due) = (sent, sent.saturating_add(timeout));
+        let mut reply = pin!(reply);
+        loop {
+            if let Some(reply) = within(due.saturating_duration_since(now), reply.as_mut()).await {
+                return Some(reply);
+            }
+
+            // workerd can fire a timer some ms early.
+            now = Instant::from_duration(steady()).max(due);
+            let replied_at = Instant::from_duration(self.replied_at.get());
+            due = silence::overdue_at(now, due, sent, replied_at, timeout, limit);
+            if due <= now {
+                return None;
+            }
+        }
+    }
+
+    /// Returns `None` if the next command gets another link.
+    pub(super) fn progress(&self) -> Option<Progress> {
+        let silence = steady().saturating_sub(self.replied_at.get());
+        (self.takes.get() == Takes::All).then_some(Progress { connection: self.number, silence })
     }
 
     /// Connects if necessary, and reads replies until all commands have completed.
@@ -261,7 +341,7 @@ impl Link {
 
             self.takes.set(Takes::Nothing);
             for command in self.commands.take() {
-                let _gone = command.caller.send(Err(error.clone()));
+                command.complete(&Err(error.clone()));
             }
         }
         self.is_served.set(false);
@@ -291,7 +371,7 @@ impl Link {
             if let Some(command) = self.commands.borrow_mut().pop_front() {
                 let result = self.reply_of(command.purpose, frame);
                 self.choose_idle_time(command.purpose, Some(&result));
-                let _gone = command.caller.send(result);
+                command.complete(&result);
             }
         }
 
@@ -349,7 +429,7 @@ impl Link {
     fn write_held_back(&self, mut bytes: Vec<u8>) {
         // Drop commands that their callers have abandoned, except releases, which are still useful.
         let mut commands = self.commands.borrow_mut();
-        commands.retain(|it| it.purpose == Purpose::Release || !it.caller.is_canceled());
+        commands.retain(|it| it.purpose == Purpose::Release || !it.is_abandoned());
         for command in &*commands {
             self.note_sent(command.purpose);
             bytes.extend(&command.bytes);
@@ -388,7 +468,7 @@ impl Link {
     }
 
     fn note_reply(&self, frame: &Frame) {
-        self.replies.update(|count| count + 1);
+        self.replied_at.set(steady());
 
         if matches!(frame, Frame::Error(text) if is_stale(text)) {
             self.failed_at.get_or_init(steady);
@@ -410,12 +490,12 @@ impl Link {
     }
 
     fn has_acquirer(&self) -> bool {
-        let is_acquirer = |it: &Command| it.purpose != Purpose::Release && !it.caller.is_canceled();
+        let is_acquirer = |it: &Command| it.purpose != Purpose::Release && !it.is_abandoned();
         self.commands.borrow().iter().any(is_acquirer)
     }
 
     fn close_when_idle(&self) {
-        if self.commands.borrow().iter().all(|it| it.caller.is_canceled()) {
+        if self.commands.borrow().iter().all(Command::is_abandoned) {
             let is_retired = self.takes.get() == Takes::Nothing;
             let retired_time = if self.awaits_copies.get() { WORKER_IDLE } else { Duration::ZERO };
             self.socket.close_after(if is_retired { retired_time } else { self.idle_time.get() });

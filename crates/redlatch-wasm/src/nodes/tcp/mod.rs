@@ -16,7 +16,7 @@ use wasm_bindgen::JsValue;
 
 use self::link::Link;
 use super::http::get;
-use super::{Node, NodeError, Purpose, ReplyFuture, Value};
+use super::{Node, NodeError, Progress, Purpose, ReplyFuture, Value};
 use crate::invocation::{Hint, Invocation};
 
 /// An ordinary Redis server, reached over TCP from a Cloudflare Worker.
@@ -143,6 +143,10 @@ impl Node for Tcp {
     fn explain_wait(&self, timeout: Duration) -> Option<String> {
         let (_, link) = self.known_link(&Invocation::current(&self.previous))?;
         link.explain_wait(timeout)
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        self.known_link(&Invocation::current(&self.previous))?.1.progress()
     }
 
     fn name(&self) -> Option<String> {
