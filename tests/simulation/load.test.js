@@ -113,7 +113,8 @@ function connection(node) {
 
     // These parts of ioredis show the package a new connection, on which it reads `INFO`.
     const info = (section) => call("INFO", section);
-    const parts = { status: "ready", commandQueue: [], stream: createSocket(), info };
+    const commandQueue = Object.assign([], { toArray: () => [] });
+    const parts = { status: "ready", commandQueue, stream: createSocket(), info };
     const client = Object.assign(node.connect(), { call, ...parts });
     return client;
 }

@@ -288,12 +288,12 @@ mod tests {
     fn a_latency_of_seconds_shrinks_the_window_whatever_has_caused_it() {
         let mut policy = Policy::new(Link::Sockets);
         policy.on_reply(at(300), sample(0, 1), false);
-        policy.on_reply(at(3_000), sample(500, 512), true);
+        policy.on_reply(at(4_000), sample(500, 512), true);
         assert!(policy.limit() < 256, "{}", policy.limit());
     }
 
     #[test]
-    fn batches_do_not_hide_the_queue_of_a_backlog() {
+    fn batches_do_not_hide_the_queue_of_a_backlog_whose_callers_run_out_of_time() {
         const BATCH: u32 = 32;
         /// The link carries a batch and its releases in this time, so a whole window within 320 ms.
         const BATCH_MS: u64 = 20;
@@ -310,6 +310,7 @@ mod tests {
 
             let (sent_at, ahead) = batches.pop_front().expect("a batch is in flight");
             now += BATCH_MS;
+            policy.on_abandoned();
             for place in 1..=BATCH {
                 policy.on_reply(at(now), sample(sent_at, ahead + place), true);
             }

@@ -32,8 +32,8 @@ pub(super) struct Bounds {
 ///
 /// - Normally it is **generous**. It grows while commands hardly queue, and shrinks only if they
 ///   queue for long.
-/// - It is **careful** once callers run out of time behind a queue. It then follows the queueing
-///   delay, as in Vegas, until the client has caught up.
+/// - It is **careful** just after an outage, and while callers run out of time behind a queue. It
+///   then follows the queueing delay, as in Vegas.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Size {
     pub(super) bounds: Bounds,
@@ -94,7 +94,7 @@ impl Size {
         }
 
         self.resize_carefully(link, is_limited);
-        if is_limited {
+        if is_limited && is_lifo {
             self.be_careful(now);
         }
         if is_limited && is_full {
@@ -118,7 +118,12 @@ impl Size {
             // Grow towards that latency too. Jitter looks like a queue, and a window that could
             // only shrink here would stay small on a healthy link.
             let grown = self.slots + u32::from(is_limited);
-            self.slots = grown.min(link.slots_for(longest).max(initial)).min(max);
+            // On a wide link, go by its pace, not by this reply. The first attempts of a burst are
+            // slow if releases are queued ahead of them, although few attempts were in flight.
+            let is_wide = link.pace.saturating_mul(max.into()) < link.timeout;
+            let by_pace = u32::try_from(longest / link.pace).unwrap_or(u32::MAX);
+            let fitting = if is_wide { by_pace } else { link.slots_for(longest) };
+            self.slots = grown.min(fitting.max(initial)).min(max);
             self.threshold = self.slots;
             self.full_until = link.at.saturating_add(MEMORY);
         } else if is_full {
@@ -190,6 +195,7 @@ impl Size {
         if must_shrink {
             let carried = self.latest.map_or(0, |link| link.carried());
             self.slots = self.slots.min(carried.max(self.bounds.initial));
+            self.be_careful(now);
         }
     }
 

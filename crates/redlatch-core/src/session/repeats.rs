@@ -115,7 +115,12 @@ impl Repeats {
         }
     }
 
-    pub(super) const fn note_completed(&mut self, id: &CommandId, reply: &Reply) {
+    pub(super) fn note_completed(&mut self, id: &CommandId, reply: &Reply) {
+        // A later command has overtaken the acquire, so it has taken another connection.
+        if *reply != Reply::Unknown && id.sent > self.acquired_at[id.node.index()] {
+            self.acquiring.remove(id.node);
+        }
+
         match id.kind {
             Kind::Acquire => self.acquiring.remove(id.node),
             Kind::Extend => self.extending.remove(id.node),

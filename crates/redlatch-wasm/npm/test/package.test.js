@@ -189,10 +189,10 @@ test("both forms of the module are the same", async () => {
 
 /** Alarms, in bytes with gzip: what there is, and about 5 % more. See CONTRIBUTING.md. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 91_600],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 25_000],
-    ["all that there is", 'export * from "redlatch"', {}, 107_800],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 97_800],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 97_300],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 27_500],
+    ["all that there is", 'export * from "redlatch"', {}, 113_600],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 103_600],
 ];
 
 for (const [what, code, options, max] of bundles) {

@@ -124,7 +124,7 @@ impl Node {
 pub(super) fn key_of(command: &redis::Cmd) -> &[u8] {
     let mut args = command.args_iter().map(|arg| match arg {
         redis::Arg::Simple(bytes) => bytes,
-        _ => &[],
+        redis::Arg::Cursor | _ => &[],
     });
     let is_script = args.next().is_some_and(|name| name.starts_with(b"EVAL"));
     args.nth(if is_script { 2 } else { 0 }).unwrap_or_default()

@@ -49,7 +49,8 @@ impl Query {
     ) -> Result<T, NodeError> {
         // Behind an earlier query that has timed out, this one would only pile up.
         if let Some(generation) = self.hung_connection(node).filter(|_| !self.is_urgent) {
-            node.replacement(generation).await.map_err(|_| node.timed_out())?;
+            let replacement = clock::timeout(node.query_timeout(), node.replacement(generation));
+            replacement.await.ok().and_then(Result::ok).ok_or_else(|| node.timed_out())?;
         }
 
         let result = node.retry_after_timeout(|| self.attempt(node, &query)).await;

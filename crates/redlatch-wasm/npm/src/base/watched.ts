@@ -21,6 +21,8 @@ export interface WatchedServer {
     readonly latest: ServerInfo | undefined;
     /** The replies that `latest` has replaced. */
     readonly previous: ServerInfo | undefined;
+    /** How many connections the node has had. */
+    readonly connections: number;
     readonly hasSentinels: boolean;
     readonly followers: Set<Follower>;
     /** Set by the first client without a restart guard. Until then, the node gets no `INFO`. */

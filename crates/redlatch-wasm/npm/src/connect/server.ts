@@ -47,6 +47,7 @@ class Server implements Health {
     readonly account: string;
     readonly link: Link;
     readonly watch: ServerWatch;
+    readonly endsEachCommand = true;
     /** How many of its clients are not closed. */
     clients = 0;
     isClosed = false;

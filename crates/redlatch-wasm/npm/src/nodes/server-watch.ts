@@ -39,6 +39,7 @@ type Refusal = "none" | "suspected" | "tested" | "final";
 export class ServerWatch implements WatchedServer {
     latest: ServerInfo | undefined;
     previous: ServerInfo | undefined;
+    connections = 0;
     readonly hasSentinels: boolean;
     readonly followers = new Set<Follower>();
     isWanted = false;
@@ -55,6 +56,7 @@ export class ServerWatch implements WatchedServer {
 
     /** Records that the node has a new connection. */
     noteConnection(): void {
+        this.connections += 1;
         this.#query?.resolve(sendError("the connection was replaced", true));
         this.#query = undefined;
 

@@ -39,6 +39,7 @@ export function peerOf(
     name: string,
     keyPrefix: string,
 ): Peer {
+    const { health } = node.send as OwnSend;
     const repliesOf = repliesByCommand(clock, node);
     const onResent = (args: readonly string[]): void => repliesOf(args)?.noteResent();
     const scripts = new ScriptCalls(core, node, onResent);
@@ -57,12 +58,15 @@ export function peerOf(
         isOrdered: node.isOrdered,
         timeoutHint: node.timeoutHint,
         needsSignal: () => (node.send as OwnSend).ignoresSignal !== node.send,
-        health: (node.send as OwnSend).health,
+        health,
         send: withBatches(node, keyPrefix, scripts.run.bind(scripts), onResent),
         scripts,
         backlog: new Backlog(),
         repliesOf,
-        probe: () => (node.isOrdered ? repliesOf([])?.probe(ping) : undefined),
+        probe() {
+            const mayLoseCommands = node.isOrdered && !health?.endsEachCommand;
+            if (mayLoseCommands) repliesOf([])?.probe(health?.watch?.connections ?? 0, ping);
+        },
     };
 }
 

@@ -48,7 +48,11 @@ export class Query {
      * a Worker then closes the idle connection sooner. Unless the command `isUrgent`, it first
      * waits for the node's reply to any query that has timed out.
      */
-    send(node: Target, args: string[], { endsLock = false, isUrgent = false } = {}): Promise<Reply> {
+    send(
+        node: Target,
+        args: string[],
+        { endsLock = false, isUrgent = false } = {},
+    ): Promise<Reply> {
         const { core, clock } = this.#client;
         const controller = new AbortController();
         let replies = node.repliesOf(args);
@@ -65,7 +69,8 @@ export class Query {
                     const repliedAt = replies?.repliedAt(sequence) ?? -1;
                     const progressAt = Math.floor(Math.min(repliedAt, this.#majorityAt));
                     const at = Math.max(now(), due);
-                    const next = repliedAt < 0 ? at : core.overdue_at(at, due, sentAt, progressAt, timeout);
+                    const next =
+                        repliedAt < 0 ? at : core.overdue_at(at, due, sentAt, progressAt, timeout);
                     if (next > at) return wakeAt(next);
 
                     cancelWait?.();
@@ -88,7 +93,10 @@ export class Query {
                 sequence = replies?.noteSent();
                 sentAt = now();
                 reply.then(resolve, reject);
-                reply.then(() => end(), (error) => end(nodeError(error)));
+                reply.then(
+                    () => end(),
+                    (error) => end(nodeError(error)),
+                );
             };
 
             wakeAt(sentAt + timeout);

@@ -26,6 +26,7 @@ export class Replies {
     readonly #waiting = new Set<() => void>();
     #probeAt = 0;
     #probeDelay = PROBE_MS;
+    #probedConnection = 0;
 
     constructor(clock: TimeSource) {
         this.#clock = clock;
@@ -75,11 +76,15 @@ export class Replies {
 
     /**
      * Sends a command whose reply shows that the transport has lost the commands before it. ioredis
-     * does that in a reconnect with `autoResendUnfulfilledCommands: false`.
+     * does that in a reconnect with `autoResendUnfulfilledCommands: false`. It loses the probes
+     * too, so their backoff starts afresh with each new `connection`.
      */
-    probe(send: () => Promise<unknown>): void {
+    probe(connection: number, send: () => Promise<unknown>): void {
         const now = this.#clock.performance();
-        if (now < this.#probeAt) return;
+        if (connection !== this.#probedConnection) this.#probeDelay = PROBE_MS;
+        else if (now < this.#probeAt) return;
+
+        this.#probedConnection = connection;
         this.#probeAt = now + this.#probeDelay;
         this.#probeDelay *= 2;
 
