@@ -100,7 +100,7 @@ test("Redlatch notices restarts by default, and the guard is a switch", async (t
     assert.deepEqual(await verdicts(), ["two holders, 1 update lost", "one client at a time"]);
     assert.deepEqual(await tips(/does not vote/), []);
     await assertReason(NAIVE, /nodes restarted without their data/, FENCE);
-    await assertReason(REDLATCH, /usually/, GUARD);
+    await assertReason(REDLATCH, /waits 6 s/, GUARD);
 
     await root.getByRole("switch").check();
     assert.deepEqual(await verdicts(), ["two holders, 1 update lost", "one client at a time"]);
@@ -108,12 +108,11 @@ test("Redlatch notices restarts by default, and the guard is a switch", async (t
     assert.equal(await reason(REDLATCH).textContent(), "");
 });
 
-test("a holder that cannot notice restarts needs the guard", async (t) => {
-    const { root, press, strike, verdicts, assertReason } = await open(t);
+test("the grace covers a holder that cannot notice a restart, if its work ends in time", async (t) => {
+    const { root, press, strike, verdicts } = await open(t);
     await press("No faults");
     await strike(1_800, ["Pause client A", ...[1, 2, 3, 4, 5].map((node) => `Crash node ${node}`)]);
-    assert.match((await verdicts())[REDLATCH], /^two holders/);
-    await assertReason(REDLATCH, /nodes restarted without their data/, GUARD);
+    assert.equal((await verdicts())[REDLATCH], "one client at a time");
 
     await root.getByRole("switch").check();
     assert.match((await verdicts())[REDLATCH], /^work outlasts its lock/);

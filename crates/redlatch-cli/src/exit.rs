@@ -99,6 +99,8 @@ pub(crate) struct Failure {
     /// Whether so many nodes rejected the credentials or denied an ACL permission that fewer than a
     /// majority remain.
     pub(crate) is_denied: bool,
+    /// Whether a key on a minority blocks the lock after a restart. It may have no holder.
+    pub(crate) is_vetoed: bool,
     message: String,
     /// One line for each node's reply, which only --verbose shows.
     pub(crate) nodes: Vec<String>,
@@ -106,7 +108,13 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, is_denied: false, message: message.into(), nodes: Vec::new() }
+        Self {
+            exit,
+            is_denied: false,
+            is_vetoed: false,
+            message: message.into(),
+            nodes: Vec::new(),
+        }
     }
 
     /// Attaches each node's reply. Only --verbose shows the replies.
@@ -169,6 +177,7 @@ impl From<Error> for Failure {
         }
 
         let failure = Self::new(exit, message).with_nodes(votes.iter());
-        Self { is_denied: error.is_denied(), ..failure }
+        let is_vetoed = error.votes().is_some_and(|votes| votes.restarted().is_some());
+        Self { is_denied: error.is_denied(), is_vetoed, ..failure }
     }
 }

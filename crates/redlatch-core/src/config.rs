@@ -6,6 +6,7 @@ use core::time::Duration;
 use crate::lease::{Drift, Ttl};
 use crate::quorum::Quorum;
 use crate::renewal::{Heartbeats, Renewal};
+use crate::restarts::GRACE;
 use crate::retry::Retry;
 use crate::time::nanos;
 
@@ -36,7 +37,12 @@ pub struct Config {
     surplus_ms: u32,
     /// Set only for the winner of a job that runs once.
     heartbeats: Option<Heartbeats>,
+    /// How long after its postponement an attempt may be repeated (R23). It is `u32::MAX` except
+    /// for a job that runs once: see `recipes::once::of_run` for the reason.
+    max_postponement_ms: u32,
     is_shared: bool,
+    /// See [`Self::running_work`].
+    runs_work: bool,
     /// Set by `settings::for_work`.
     reports_long_hold: bool,
 }
@@ -62,10 +68,22 @@ impl Config {
             min_validity_nanos: 0,
             surplus_ms: 0,
             heartbeats: None,
+            max_postponement_ms: u32::MAX,
             is_shared: false,
+            runs_work: false,
             reports_long_hold: false,
         }
         .checked()
+    }
+
+    /// Promises that the driver calls [`release`](crate::Session::release) when the lock's work has
+    /// stopped, even after a loss.
+    ///
+    /// A lock that a majority has rejected then keeps its other keys until that call, because they
+    /// may still keep a rival out. Without the promise, it keeps them for at most 6 s (R23).
+    #[must_use]
+    pub const fn running_work(self) -> Self {
+        Self { runs_work: true, ..self }
     }
 
     /// Makes this a reader's lock, which is shared with other readers (R19).
@@ -182,6 +200,27 @@ impl Config {
 
     pub(crate) const fn heartbeats(&self) -> Option<Heartbeats> {
         self.heartbeats
+    }
+
+    pub(crate) const fn runs_work(&self) -> bool {
+        self.runs_work
+    }
+
+    pub(crate) fn with_max_postponement(self, max: Duration) -> Self {
+        Self {
+            max_postponement_ms: (nanos(max) / 1_000_000).try_into().unwrap_or(u32::MAX),
+            ..self
+        }
+    }
+
+    pub(crate) const fn max_postponement_nanos(&self) -> u64 {
+        self.max_postponement_ms as u64 * 1_000_000
+    }
+
+    /// Returns the lock's grace after a restart (R23). It leaves half of the longest postponement
+    /// for the client's queue, in which all postponed attempts are due together.
+    pub(crate) fn grace_nanos(&self) -> u64 {
+        nanos(GRACE).min(self.max_postponement_nanos() / 2)
     }
 
     pub(crate) const fn reporting_long_hold(self) -> Self {

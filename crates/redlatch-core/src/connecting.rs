@@ -42,6 +42,11 @@ pub const WORKER_HELD_IDLE: Duration = Duration::from_mins(1);
 /// probes up to this many recent invocations to see which is running. Each probe adds about 20 µs
 /// to the running invocation's first command.
 pub const WORKER_INVOCATIONS: usize = 64;
+/// An isolate of a Cloudflare Worker remembers the starts of this many servers (R23).
+pub const WORKER_SERVERS: usize = 64;
+/// How long a node is not sent `INFO` after it has refused that. The refusal is not final, because
+/// a server that was down closes a connection just as a proxy does.
+pub const INFO_PAUSE: Duration = Duration::from_mins(1);
 /// The bounds of the exponential backoff for a Cloudflare Worker's reconnects. Each connection may
 /// count towards Cloudflare's limit on subrequests, so an invocation backs off from its second
 /// failed connection on.

@@ -183,10 +183,19 @@ impl NodeList {
     /// Records the server behind a new connection to `node` (R23). Call this before you pass on any
     /// reply from that connection, and only if the client has no restart guard.
     ///
-    /// Returns `true` if the server has restarted. Then call
+    /// Returns `true` if the server may have restarted. Then call
     /// [`handle_restart`](crate::Session::handle_restart) on each session.
     pub fn note_server(&mut self, now: Instant, node: NodeId, start: ServerStart) -> bool {
         self.restarts.note(now, node, start)
+    }
+
+    /// Returns by how much a grace postpones a call that has waited for `elapsed` by `now`, outside
+    /// a session: for example, behind the client's other calls for its lock. That time does not
+    /// count against the call's wait (R23). It includes the rest of a grace that is still running.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn postponement(&self, now: Instant, elapsed: Duration) -> Duration {
+        self.restarts.postponed_since(now.saturating_sub(elapsed))
     }
 
     /// Returns a conflicting list to warn the application about, at most once per client.

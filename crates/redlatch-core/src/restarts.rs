@@ -5,16 +5,19 @@
 
 use core::time::Duration;
 
-use crate::lease::Ttl;
+use crate::config::Config;
 use crate::lists::{field, server_id};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum, Tally};
 use crate::time::{Instant, nanos};
 use crate::wire::fingerprint;
 
 /// How long a restarted node does not count, so that the holders of forgotten locks can stop. Each
-/// restart delays calls by this long. It leaves a holder three quarters of a second after its
-/// slowest [retry](Reconnects).
-pub const GRACE: Duration = Duration::from_secs(1);
+/// restart delays calls by this long. With less, a holder could not even learn of its loss: by
+/// default, ioredis 6 reconnects after up to 5.2 s.
+pub const GRACE: Duration = Duration::from_secs(6);
+/// If a client learns of a restart this soon after its connection has seen it, the grace begins
+/// with the node's first vote. Otherwise a client for each request would wait a whole grace each.
+const JUST_SEEN: Duration = Duration::from_millis(250);
 /// A restarted node is in doubt for the contender's ttl, and at least for this long: the holder may
 /// have a longer ttl than the contender.
 pub const MIN_DOUBT: Duration = Duration::from_mins(1);
@@ -33,12 +36,22 @@ pub const VETO_ADVICE: &str = "if no client holds it, `redlatch revoke --now` fr
 /// What a server's `INFO` tells about its latest start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ServerStart {
-    run_id: u64,
+    run: Run,
     /// A lower bound of the uptime.
     uptime_nanos: u64,
     snapshot: Snapshot,
-    is_durable: bool,
+    has_log: bool,
     has_sentinels: bool,
+    /// See [`Self::restarted`].
+    seen_nanos: Option<u64>,
+}
+
+/// Tells one run of a server from the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Run {
+    Id(u64),
+    /// The user may not read `INFO`. The number counts the failed attempts to connect.
+    Denied(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -51,6 +64,9 @@ enum Snapshot {
 impl ServerStart {
     /// Parses the replies to `INFO server` and `INFO persistence`. Returns `None` unless they show
     /// the `run_id` and the uptime of a standalone server.
+    ///
+    /// A server that [is loading](Self::is_loading) hides its append-only file, so read `INFO`
+    /// again afterwards.
     #[must_use]
     pub fn of(server: &[u8], persistence: &[u8]) -> Option<Self> {
         // Valkey 8.0 has renamed the field (`INFO` in its `server.c`).
@@ -68,20 +84,71 @@ impl ServerStart {
         let is_set = |name| number(persistence, name).is_some_and(|it| it > 0);
         let snapshot = if is_set(b"loading:") {
             Snapshot::Loading
-        } else if is_set(b"rdb_last_load_keys_loaded:") || is_set(b"rdb_last_load_keys_expired:") {
+        } else if number(persistence, b"rdb_last_load_keys_loaded:") != Some(0)
+            || is_set(b"rdb_last_load_keys_expired:")
+        {
+            // Redis 6.2 lacks these fields, so it may always have loaded a snapshot.
             Snapshot::Loaded
         } else {
             Snapshot::None
         };
 
         Some(Self {
-            run_id: fingerprint(server_id(server)?),
+            run: Run::Id(fingerprint(server_id(server)?)),
             uptime_nanos: micros.saturating_mul(1_000),
             snapshot,
             // A server that keeps its data on disk, such as Kvrocks, does not have this field.
-            is_durable: number(persistence, b"aof_enabled:") != Some(0),
+            has_log: number(persistence, b"aof_enabled:") != Some(0),
             has_sentinels: false,
+            seen_nanos: None,
         })
+    }
+
+    /// Stands for a server that has answered `INFO` with `NOPERM`. `failures` counts the attempts
+    /// to connect to the node that have failed so far.
+    ///
+    /// Each new failure counts as a restart. A connection that has merely closed is no such sign,
+    /// or each idle timeout would cost a grace. It only makes the holders renew.
+    #[must_use]
+    pub const fn denied(failures: u64) -> Self {
+        Self {
+            run: Run::Denied(failures),
+            uptime_nanos: 0,
+            snapshot: Snapshot::None,
+            has_log: false,
+            has_sentinels: false,
+            seen_nanos: None,
+        }
+    }
+
+    /// Returns `true` if the server is still loading its data.
+    #[must_use]
+    pub const fn is_loading(&self) -> bool {
+        matches!(self.snapshot, Snapshot::Loading)
+    }
+
+    /// Records that the server has restarted, and was first seen to be back this long `ago`. A
+    /// client needs this if only an earlier client of the same program has seen the restart.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn restarted(self, ago: Duration) -> Self {
+        Self { seen_nanos: Some(nanos(ago)), ..self }
+    }
+
+    /// Returns `true` if this start shows a restart since `earlier`, or the end of its loading.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_back_after(&self, earlier: Option<&Self>) -> bool {
+        self.run.replaces(earlier.map(|it| it.run)) || earlier.is_some_and(Self::is_loading)
+    }
+
+    pub(crate) const fn is_denied(&self) -> bool {
+        matches!(self.run, Run::Denied(_))
+    }
+
+    /// Returns `true` if the server may have brought released keys back.
+    const fn is_stale(&self) -> bool {
+        self.is_denied() || !(self.has_log || matches!(self.snapshot, Snapshot::None))
     }
 
     /// Marks a primary that sentinels can replace. A new `run_id` then counts as a start just now,
@@ -96,6 +163,16 @@ impl ServerStart {
     #[must_use]
     pub const fn aged(self, elapsed: Duration) -> Self {
         Self { uptime_nanos: self.uptime_nanos.saturating_add(nanos(elapsed)), ..self }
+    }
+}
+
+impl Run {
+    fn replaces(self, earlier: Option<Self>) -> bool {
+        match (self, earlier) {
+            (Self::Id(id), Some(Self::Id(other))) => id != other,
+            (Self::Id(_), Some(Self::Denied(_)) | None) => false,
+            (Self::Denied(failures), _) => failures > 0 && Some(self) != earlier,
+        }
     }
 }
 
@@ -124,6 +201,8 @@ pub(crate) struct Doubt {
     nodes: NodeSet,
     /// Those of `nodes` that do not count at all before `grace_ends`.
     in_grace: NodeSet,
+    /// Those of `nodes` that cannot veto, because they may have brought released keys back.
+    stale: NodeSet,
     pub(crate) grace_ends: Instant,
     ends: Instant,
 }
@@ -142,6 +221,7 @@ impl Doubt {
     pub(crate) const NONE: Self = Self {
         nodes: NodeSet::EMPTY,
         in_grace: NodeSet::EMPTY,
+        stale: NodeSet::EMPTY,
         grace_ends: Instant::ZERO,
         ends: Instant::ZERO,
     };
@@ -149,14 +229,13 @@ impl Doubt {
     /// R23: judges the majority in `tally`. `pending` are the responsive nodes that may yet reply.
     pub(crate) fn judge(&self, quorum: Quorum, tally: &Tally, pending: NodeSet) -> Ruling {
         let needs = |nodes: NodeSet| tally.accepted.minus(nodes).len() < quorum.majority();
-        let awaited = if needs(self.in_grace) { pending } else { pending.minus(self.nodes) };
+        let awaited = if needs(self.in_grace) { pending } else { pending.minus(self.stale) };
 
         if !needs(self.nodes) {
             Ruling::Counts
         } else if !awaited.is_empty() {
             Ruling::Pending
-        } else if !tally.rejected.minus(self.nodes).is_empty() {
-            // A node in doubt cannot veto, because its snapshot brings released keys back.
+        } else if !tally.rejected.minus(self.stale).is_empty() {
             Ruling::Vetoed
         } else if needs(self.in_grace) {
             Ruling::Postponed
@@ -180,19 +259,22 @@ pub(crate) struct Restarts {
     /// Valid only for the nodes in `known`.
     servers: [Server; MAX_NODES],
     pub(crate) known: NodeSet,
-    /// The nodes that are not durable, and are known to have run before their latest start.
+    /// The nodes that are known to have run before their latest start.
     restarted: NodeSet,
+    /// When the latest grace began to postpone the client's attempts, and when it ends.
+    postponed: (Instant, Instant),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Server {
-    run_id: u64,
+    run: Run,
     /// The uptime at `read_at`. The start itself may lie before this client's clock began.
     uptime_nanos: u64,
     read_at: Instant,
-    /// `Instant::MAX` if the grace begins with the server's next vote.
+    /// The end of a whole [`GRACE`], or `Instant::MAX` if that begins with the server's next vote.
     grace_ends: Instant,
-    is_durable: bool,
+    is_promoted: bool,
+    is_stale: bool,
 }
 
 impl Server {
@@ -203,57 +285,88 @@ impl Server {
 
 impl Restarts {
     pub(crate) const NONE: Self = {
-        let (read_at, grace_ends) = (Instant::ZERO, Instant::ZERO);
-        let server = Server { run_id: 0, uptime_nanos: 0, read_at, grace_ends, is_durable: false };
-        Self { servers: [server; MAX_NODES], known: NodeSet::EMPTY, restarted: NodeSet::EMPTY }
+        let server = Server {
+            run: Run::Id(0),
+            uptime_nanos: 0,
+            read_at: Instant::ZERO,
+            grace_ends: Instant::ZERO,
+            is_promoted: false,
+            is_stale: false,
+        };
+        Self {
+            servers: [server; MAX_NODES],
+            known: NodeSet::EMPTY,
+            restarted: NodeSet::EMPTY,
+            postponed: (Instant::ZERO, Instant::ZERO),
+        }
     };
 
-    /// Records the server behind a new connection. Returns `true` if it has replaced another.
+    /// Records the server behind a new connection. Returns `true` if it may have replaced another.
     pub(crate) fn note(&mut self, now: Instant, node: NodeId, start: ServerStart) -> bool {
         let server = &mut self.servers[node.index()];
-        let was_known = self.known.contains(node);
-        if was_known && server.run_id == start.run_id {
-            return false;
+        let earlier = self.known.contains(node).then_some(server.run);
+        if earlier == Some(start.run) {
+            server.is_stale = server.is_promoted || start.is_stale();
+            return start.is_denied();
         }
 
-        let is_promoted = was_known && start.has_sentinels;
-        let uptime_nanos = if is_promoted { 0 } else { start.uptime_nanos };
+        let has_restarted = start.run.replaces(earlier) || start.seen_nanos.is_some();
+        let seen_nanos = start.seen_nanos.unwrap_or(0);
+        let is_promoted = has_restarted && start.has_sentinels;
+        let uptime_nanos =
+            if is_promoted || start.is_denied() { seen_nanos } else { start.uptime_nanos };
         // A client that has seen the restart or the loading counts the grace from the first vote.
         // Until then, the server may have been out of reach for the holders too.
-        let grace_ends = if was_known || start.snapshot == Snapshot::Loading {
+        let grace_ends = if start.is_loading() || has_restarted && seen_nanos < nanos(JUST_SEEN) {
             Instant::MAX
         } else {
-            now.saturating_add(GRACE).minus_nanos(uptime_nanos)
+            now.saturating_add(GRACE).minus_nanos(start.seen_nanos.unwrap_or(uptime_nanos))
         };
-        let is_durable = start.is_durable && !is_promoted;
-        *server =
-            Server { run_id: start.run_id, uptime_nanos, read_at: now, grace_ends, is_durable };
+        let is_stale = is_promoted || start.is_stale();
+        *server = Server {
+            run: start.run,
+            uptime_nanos,
+            read_at: now,
+            grace_ends,
+            is_promoted,
+            is_stale,
+        };
         self.known.insert(node);
 
         self.restarted.remove(node);
-        if !is_durable && (was_known || start.snapshot != Snapshot::None) {
+        if has_restarted || start.snapshot != Snapshot::None {
             self.restarted.insert(node);
         }
         self.note_latecomers(now);
-        was_known
+        earlier.is_some()
     }
 
     /// Takes a server that has started long after another for one that has restarted.
     fn note_latecomers(&mut self, now: Instant) {
-        let uptime = |node: NodeId| self.servers[node.index()].uptime_nanos(now);
-        let oldest = self.known.iter().map(uptime).max().unwrap_or(0);
-        for node in self.known {
-            if !self.servers[node.index()].is_durable && oldest - uptime(node) > nanos(MAX_SETUP) {
+        let server = |node: NodeId| &self.servers[node.index()];
+        let with_uptime = self.known.iter().filter(|node| matches!(server(*node).run, Run::Id(_)));
+        let with_uptime: NodeSet = with_uptime.collect();
+
+        let oldest = with_uptime.iter().map(|it| server(it).uptime_nanos(now)).max().unwrap_or(0);
+        for node in with_uptime {
+            if oldest - server(node).uptime_nanos(now) > nanos(MAX_SETUP) {
                 self.restarted.insert(node);
             }
         }
     }
 
-    /// Returns the doubt about an attempt with this `ttl`, on which `voter` has voted just `now`.
+    /// Returns the doubt about an attempt with this `config`, on which `voter` has voted just
+    /// `now`.
     ///
     /// It goes by the time at which the attempt was `sent`, because the vote may be that old.
-    pub(crate) fn doubt(&mut self, now: Instant, voter: NodeId, sent: Instant, ttl: Ttl) -> Doubt {
-        let span_nanos = nanos(ttl.as_duration().max(MIN_DOUBT));
+    pub(crate) fn doubt(
+        &mut self,
+        now: Instant,
+        voter: NodeId,
+        sent: Instant,
+        config: &Config,
+    ) -> Doubt {
+        let span_nanos = nanos(config.ttl().as_duration().max(MIN_DOUBT));
         let mut doubt = Doubt::NONE;
         for node in self.restarted {
             let server = &mut self.servers[node.index()];
@@ -263,16 +376,38 @@ impl Restarts {
             }
             doubt.nodes.insert(node);
             doubt.ends = doubt.ends.max(ends);
+            if server.is_stale {
+                doubt.stale.insert(node);
+            }
 
             if node == voter && server.grace_ends == Instant::MAX {
                 server.grace_ends = now.saturating_add(GRACE);
             }
-            if sent < server.grace_ends && server.grace_ends < Instant::MAX {
+            let grace_ends = server.grace_ends.minus_nanos(nanos(GRACE) - config.grace_nanos());
+            if sent < grace_ends && server.grace_ends < Instant::MAX {
                 doubt.in_grace.insert(node);
-                doubt.grace_ends = doubt.grace_ends.max(server.grace_ends);
+                doubt.grace_ends = doubt.grace_ends.max(grace_ends);
             }
         }
         doubt
+    }
+
+    /// Returns the nodes that rivals may have in doubt, and then do not allow a veto.
+    pub(crate) fn without_veto(&self, now: Instant) -> NodeSet {
+        let lacks_veto = |it: &Server| it.is_stale && it.uptime_nanos(now) < nanos(MIN_DOUBT);
+        self.restarted.iter().filter(|node| lacks_veto(&self.servers[node.index()])).collect()
+    }
+
+    /// Records that an attempt is postponed `until` then.
+    pub(crate) fn note_postponed(&mut self, now: Instant, until: Instant) {
+        let (from, earlier_end) = self.postponed;
+        self.postponed = (if now <= earlier_end { from } else { now }, until.max(earlier_end));
+    }
+
+    /// Returns for how long the latest grace postpones the client's attempts after `since`.
+    pub(crate) fn postponed_since(&self, since: Instant) -> Duration {
+        let (from, until) = self.postponed;
+        until.saturating_duration_since(from.max(since))
     }
 }
 

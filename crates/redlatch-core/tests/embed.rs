@@ -264,15 +264,21 @@ fn a_release_ends_once_a_majority_has_confirmed_it_and_the_name_can_be_locked_ag
     }
 }
 
+/// Wakes 100 ms after the node timeout, and again when the endpoint has had that long to read.
+fn time_out_late(endpoint: &mut Endpoint) {
+    endpoint.handle_timeout(after(600));
+    endpoint.handle_timeout(after(700));
+}
+
 #[test]
 fn a_release_takes_the_connection_that_has_answered() {
     let (mut endpoint, _) = acquiring("a:1", config(1));
     let (first, _) = connect(&mut endpoint);
     sent(&mut endpoint);
-    endpoint.handle_timeout(after(500));
+    time_out_late(&mut endpoint);
     assert_ne!(connect(&mut endpoint).0, first);
     sent(&mut endpoint);
-    endpoint.handle_bytes(after(600), first, &[NO_INFO, GRANT].concat());
+    endpoint.handle_bytes(after(700), first, &[NO_INFO, GRANT].concat());
     assert!(matches!(endpoint.poll_action(), Some(Action::Send(id, _)) if id == first));
 }
 
@@ -282,7 +288,7 @@ fn a_release_that_could_overtake_its_acquire_also_follows_it() {
     let (first, _) = connect(&mut endpoint);
     sent(&mut endpoint);
 
-    endpoint.handle_timeout(after(500));
+    time_out_late(&mut endpoint);
     let (second, _) = connect(&mut endpoint);
     let _info = endpoint.poll_action();
     let Some(Action::Send(id, release)) = endpoint.poll_action() else { panic!("no release") };

@@ -37,6 +37,7 @@ pub struct Options {
     has_fence: Option<bool>,
     is_shared: bool,
     purpose: Purpose,
+    runs_work: bool,
 }
 
 /// How long a lock is renewed.
@@ -53,7 +54,9 @@ enum Purpose {
     Lock,
     /// A short lock with which `once` tries to claim a run of a job.
     Claim {
+        keep: Duration,
         outage_wait: Duration,
+        begin_within: Duration,
     },
     /// The lock of the client that has won a run of a job. The fields are the arguments of
     /// [`once::winner`].
@@ -104,6 +107,7 @@ impl Options {
             has_fence: None,
             is_shared: false,
             purpose: Purpose::Lock,
+            runs_work: false,
         }
     }
 
@@ -334,9 +338,10 @@ impl Options {
         Self { node_timeout: self.node_timeout.or(Some(node_timeout)), ..self }
     }
 
-    /// Renews the lock for as long as its work runs, unless the application has set a limit.
+    /// Renews the lock for as long as its work runs, unless the application has set a limit. The
+    /// caller must release it when the work has stopped, even after a loss.
     pub fn for_work(self) -> Self {
-        Self { renewal: self.renewal.or(Some(Renew::ForWork)), ..self }
+        Self { renewal: self.renewal.or(Some(Renew::ForWork)), runs_work: true, ..self }
     }
 
     /// Returns the `wait` argument for [`once::Contest::new`]. It is zero if the options allow only
@@ -365,22 +370,35 @@ impl Options {
         Ok(Self { ttl, purpose, recover_after: None, ..options.or(defaults) })
     }
 
-    /// Returns the options for one attempt to claim a run, which may stay queued in its client
-    /// through `outage_wait` of an outage.
-    pub fn for_claim(&self, outage_wait: Duration) -> Self {
-        Self { purpose: Purpose::Claim { outage_wait }, ..self.clone().once() }
+    /// Returns the options for one attempt to claim a run. It may stay queued in its client for
+    /// `begin_within`, and through `outage_wait` of an outage.
+    pub fn for_claim(&self, keep: Duration, outage_wait: Duration, begin_within: Duration) -> Self {
+        Self { purpose: Purpose::Claim { keep, outage_wait, begin_within }, ..self.clone().once() }
+    }
+
+    /// Returns how long a claim may stay queued. Any other acquire has only its wait as a limit.
+    pub const fn begin_within(&self) -> Duration {
+        if let Purpose::Claim { begin_within, .. } = self.purpose {
+            begin_within
+        } else {
+            Duration::MAX
+        }
     }
 
     /// Returns how long a claim may stay queued in an outage. Zero for any other acquire.
     pub const fn outage_wait(&self) -> Duration {
-        if let Purpose::Claim { outage_wait } = self.purpose { outage_wait } else { Duration::ZERO }
+        if let Purpose::Claim { outage_wait, .. } = self.purpose {
+            outage_wait
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Returns the options for a candidate in a leader election. A leader is meant to keep its
     /// lock, so a long hold is not worth a warning.
     pub fn for_term(self) -> Self {
         let renewal = self.renewal.or(Some(Renew::UpTo(Duration::MAX)));
-        Self { renewal, ..self.wait(lead::CAMPAIGN) }
+        Self { renewal, runs_work: true, ..self.wait(lead::CAMPAIGN) }
     }
 
     /// Returns the options for a semaphore call.
@@ -457,10 +475,13 @@ impl Options {
         };
 
         config = match self.purpose {
-            Purpose::Claim { .. } => once::claim(config),
+            Purpose::Claim { keep, .. } => once::claim(once::of_run(config, keep)),
             Purpose::Winner { keep, is_metered } => once::winner(config, keep, is_metered),
             Purpose::Lock | Purpose::Search { .. } => config,
         };
+        if self.runs_work {
+            config = config.running_work();
+        }
         Ok(if self.is_shared { config.shared() } else { config })
     }
 }

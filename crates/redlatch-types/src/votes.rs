@@ -122,7 +122,9 @@ impl Votes {
     }
 
     /// Returns the names of the nodes whose restart has made the acquire fail, if there are any.
-    pub(crate) fn restarted(&self) -> Option<String> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restarted(&self) -> Option<String> {
         let names =
             self.restarted.iter().filter_map(|node| Some(&*self.nodes.get(node.index())?.0));
         Some(names.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())

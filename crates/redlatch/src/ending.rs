@@ -50,6 +50,8 @@ pub(crate) struct HolderState {
     /// Set once a `LeaseView` has seen the lease expire. From then on, no view reports the lock as
     /// held, even if an extension succeeds.
     pub(crate) has_seen_end: AtomicBool,
+    /// Set once the lock is lost: see [`Session::stop_by`](redlatch_core::Session::stop_by).
+    pub(crate) stop_by: Mutex<Option<redlatch_core::Instant>>,
     work: Mutex<Work>,
 }
 

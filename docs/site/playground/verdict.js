@@ -113,7 +113,7 @@ function caveatOf(story, { isNaive, isGuarded }, now) {
     if (hasPause) return { cause: "That is not guaranteed when a holder is paused, so", remedy: toProtectData(FENCE) };
     if (!hasRestart || isGuarded) return undefined;
     if (isNaive) return { cause: "That is not guaranteed when nodes lose data, so", remedy: toProtectData(CLAIM) };
-    return { cause: "Redlatch notices restarts, which is usually enough; to be sure,", remedy: GUARD };
+    return { cause: "After a restart, Redlatch waits 6 s for work to end or stop; if yours needs longer,", remedy: GUARD };
 }
 
 const toProtectData = ({ text, link }) => ({ text: `${text} to protect your data`, link });

@@ -1,5 +1,5 @@
-//! Delays that the link's bandwidth does not cause. Except for the CPU's cost, each is a function of
-//! the time alone, so that two runs meet the same delays, whenever they send their commands.
+//! Delays that the link's bandwidth does not cause. Except for the CPU's cost, each is a function
+//! of the time alone, so that two runs meet the same delays, whenever they send their commands.
 
 use std::fmt;
 use std::ops::Range;

@@ -9,6 +9,9 @@
 //! 20 s  SIGTERM, because only the stop margin of 10 s is left
 //! 30 s  SIGKILL, after the grace period of 10 s; the lease ends
 //! ```
+//!
+//! After a loss by a restart, rivals wait for only 6 s. SIGKILL then comes after at most 5 s,
+//! unless the lock's keys on other nodes keep them out.
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
@@ -101,7 +104,10 @@ impl Stage {
                 () = sleep_until(kill_at) => Self::Killed { loss: None },
             },
             Self::Terminated { loss: loss @ Some(_), kill_at } => {
-                sleep_until(kill_at).await;
+                tokio::select! {
+                    () = sleep_until(kill_at) => {}
+                    () = guard.overrun() => {}
+                }
                 Self::Killed { loss }
             }
             // Keep watching for a loss. Redlatch may be unable to kill another user's processes,

@@ -18,6 +18,18 @@ fn nested(cluster: &Cluster, levels: &[&str]) -> Ended {
 }
 
 #[test]
+fn a_leftover_key_that_blocks_the_lock_after_a_restart_is_no_reason_to_skip() {
+    let cluster = Cluster::start(3);
+    cluster[1].command(&["SET", "job", &"1".repeat(40), "PX", "3600000"]);
+    cluster[0].command(&["SET", "other", "1"]);
+    cluster[0].command(&["SAVE"]);
+    cluster[0].restart();
+
+    let args = "run --ttl 1h --wait 0 --exit-if-running 0 job -- echo ran".split(' ');
+    run(&cluster.urls(), args).with_code(75).assert_stderr_contains("in a restart");
+}
+
+#[test]
 fn a_job_below_its_own_lock_fails_and_is_not_done() {
     let cluster = Cluster::start(1);
     for levels in [

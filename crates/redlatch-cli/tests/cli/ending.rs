@@ -41,6 +41,17 @@ fn a_command_that_does_not_end_is_killed() {
 }
 
 #[test]
+fn a_command_is_killed_within_the_grace_after_a_restart() {
+    let cluster = Cluster::start(1);
+    let running = started(&cluster, &["run", "--ttl", "3h", "--grace", "1h", "job"], IGNORES_TERM);
+    cluster[0].restart();
+
+    let ended = running.end().with_code(76);
+    assert_eq!(ended.stdout, "TERM\n");
+    assert!(ended.stderr.contains("killing it"), "{ended:?}");
+}
+
+#[test]
 fn a_lock_whose_keys_are_somebody_elses_is_lost_and_left_to_them() {
     let cluster = Cluster::start(5);
     let running =

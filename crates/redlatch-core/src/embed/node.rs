@@ -48,6 +48,12 @@ impl Server {
         }
         node.handshake()
     }
+
+    /// Returns the name of the user who logs in. It is empty for the default user.
+    #[must_use]
+    pub fn user(&self) -> &[u8] {
+        self.node.login.user.as_ref()
+    }
 }
 
 #[derive(Clone, PartialEq, Eq)]

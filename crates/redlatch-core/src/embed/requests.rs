@@ -94,8 +94,8 @@ struct NodeRequests {
     /// The node counts as healthy until this time, one node timeout after its latest reply. `None`
     /// if it has never replied.
     healthy_until: Option<Instant>,
-    /// As `healthy_until`, but only a reply on a byte stream counts, because it shows that the other
-    /// requests are queued, and not lost (R9).
+    /// As `healthy_until`, but only a reply on a byte stream counts, because it shows that the
+    /// other requests are queued, and not lost (R9).
     busy_until: Instant,
     /// Maps a script's SHA to the latest request that carried the script's source.
     sources: BTreeMap<Vec<u8>, RequestId>,

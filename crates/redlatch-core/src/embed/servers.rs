@@ -2,22 +2,20 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::time::Duration;
 
+use crate::connecting::INFO_PAUSE;
 use crate::resp::{self, Frame, Item};
 use crate::restarts::{Reconnects, ServerStart};
 use crate::{Instant, wire};
 
-/// How long a node is not sent `INFO` after it has refused that. The refusal is not final, because
-/// a server that was down closes a connection just as a proxy does.
-const REFUSAL_PAUSE: Duration = Duration::from_mins(1);
-
 /// The state of one node.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Watch {
-    /// Whether the node has ever replied to `INFO`.
+    /// Whether the node has ever replied to `INFO`, if only with `NOPERM`.
     has_info: bool,
     refused_at: Option<Instant>,
+    /// How many connections have closed before their first reply.
+    pub(super) failures: u64,
     pub(super) reconnect_at: Option<Instant>,
     reconnects: Reconnects,
 }
@@ -25,13 +23,17 @@ pub(super) struct Watch {
 impl Watch {
     /// Returns the query for a new connection, unless the node has refused it lately.
     pub(super) fn query(&self, now: Instant) -> Option<Query> {
-        let has_refused = self.refused_at.is_some_and(|at| now < at.saturating_add(REFUSAL_PAUSE));
+        let has_refused = self.refused_at.is_some_and(|at| now < at.saturating_add(INFO_PAUSE));
         (!has_refused).then(Query::default)
     }
 
     /// Records the end of `query`, and returns what the server has shown.
     pub(super) fn on_replied(&mut self, now: Instant, query: &Query) -> Option<ServerStart> {
         match &query.error {
+            Some(error) if error.starts_with("NOPERM") => {
+                self.has_info = true;
+                return Some(ServerStart::denied(self.failures));
+            }
             None => self.has_info = true,
             Some(error) if self.has_info || wire::is_passing(error.as_bytes()) => {}
             Some(_) => self.refused_at = Some(now),
@@ -65,6 +67,8 @@ pub(super) struct Query {
     /// The replies so far. A section is empty if the reply was not a text.
     sections: Vec<Vec<u8>>,
     pub(super) error: Option<String>,
+    /// Whether the server was loading its data, and so has to be asked again.
+    pub(super) was_loading: bool,
 }
 
 impl Query {

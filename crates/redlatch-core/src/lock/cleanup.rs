@@ -32,6 +32,8 @@ pub(crate) struct Cleanup {
     /// Nodes in `repairing` whose release has found no key. They count as released once they reply
     /// that the repair has not set the key either.
     empty: NodeSet,
+    /// While the cleanup is withheld, the nodes whose keys are the reason for that.
+    kept: NodeSet,
     /// When to retry the nodes in `unreleased`. The interval doubles each time.
     retry_at: Instant,
     interval_nanos: u64,
@@ -71,6 +73,7 @@ impl Cleanup {
             unknown: NodeSet::EMPTY,
             repairing: NodeSet::EMPTY,
             empty: NodeSet::EMPTY,
+            kept: NodeSet::EMPTY,
             retry_at: now,
             interval_nanos: node_timeout_nanos,
             expires_at,
@@ -86,11 +89,24 @@ impl Cleanup {
         Self { repairing, ..self }
     }
 
-    /// R23: withholds the first releases until `at`, or until `send_withheld`.
-    pub(crate) fn withhold_until(&mut self, at: Instant) {
-        (self.rounds_sent, self.unsent) = (0, NodeSet::EMPTY);
+    /// R23: withholds the first releases `until` then, or until `send_withheld`, as long as one of
+    /// the nodes in `kept` may have the key.
+    pub(crate) fn withhold(&mut self, kept: NodeSet, until: Instant) {
+        (self.rounds_sent, self.unsent, self.kept) = (0, NodeSet::EMPTY, kept);
         self.interval_nanos /= 2;
-        self.retry_at = at.min(self.expires_at);
+        self.retry_at = until.min(self.expires_at);
+    }
+
+    pub(crate) const fn kept(&self) -> NodeSet {
+        if self.is_withheld() { self.kept } else { NodeSet::EMPTY }
+    }
+
+    /// Handles a node's late rejection of an extension.
+    pub(crate) fn on_key_gone(&mut self, now: Instant, rounds: &mut u32, node: NodeId) {
+        self.kept.remove(node);
+        if self.kept.is_empty() {
+            self.send_withheld(now, rounds);
+        }
     }
 
     pub(crate) const fn is_withheld(&self) -> bool {
@@ -225,7 +241,11 @@ impl Cleanup {
         node: NodeId,
         expires_at: Instant,
     ) {
+        let is_withheld_to_the_end = self.is_withheld() && self.retry_at == self.expires_at;
         self.expires_at = self.expires_at.max(expires_at);
+        if is_withheld_to_the_end {
+            self.retry_at = self.expires_at;
+        }
         if self.is_withheld() {
             return self.unreleased.insert(node);
         }
@@ -242,6 +262,10 @@ impl Cleanup {
 
     /// Sends `node` one more release. Unlike after `reopen`, its earlier replies still count.
     pub(crate) fn resend(&mut self, now: Instant, rounds: &mut u32, node: NodeId) {
+        if self.is_withheld() {
+            return self.unreleased.insert(node);
+        }
+
         self.begin_round(now, rounds);
         self.unsent.insert(node);
     }

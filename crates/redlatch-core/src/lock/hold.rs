@@ -359,12 +359,17 @@ impl Hold {
     /// Returns the nodes whose restart makes this hold renew: those with a promise beyond `now`.
     pub(crate) fn watched(&self, config: &Config, now: Instant) -> NodeSet {
         let renews = config.renewal().is_some() && self.extension != Extension::Stopped;
-        self.sent_to.iter().filter(|node| renews && self.promises.of(*node) > now).collect()
+        if renews { self.promised(now) } else { NodeSet::EMPTY }
     }
 
-    /// Returns `true` if a restart has cost the lease its majority, but not all of its keys.
-    pub(crate) fn keeps_keys_after_restart(&self, config: &Config, now: Instant) -> bool {
-        self.after_restart.is_some() && !self.watched(config, now).is_empty()
+    /// Returns the nodes that have promised to keep the key beyond `now`.
+    pub(crate) fn promised(&self, now: Instant) -> NodeSet {
+        self.sent_to.iter().filter(|node| self.promises.of(*node) > now).collect()
+    }
+
+    /// Returns `true` if a node has restarted since the latest successful extension.
+    pub(crate) const fn has_seen_restart(&self) -> bool {
+        self.after_restart.is_some()
     }
 
     /// R23: makes a renewal due, because `node` has restarted.

@@ -112,6 +112,27 @@ pub fn outage_wait(keep: Duration, wait: Option<Duration>) -> Duration {
     wait.unwrap_or(Duration::from_nanos(by_default))
 }
 
+/// Returns how long after its call an attempt may still leave the client's queue.
+///
+/// Another replica's mark expires after `keep`, so an attempt that began later would repeat the
+/// job. The limit lies halfway between `wait` and `keep`, because this replica may have started
+/// late, when a part of the mark's lifetime had already passed.
+#[must_use]
+pub fn begin_within(keep: Duration, wait: Duration) -> Duration {
+    Duration::from_nanos(nanos(keep) / 2 + nanos(wait) / 2)
+}
+
+/// Limits how long a restart may postpone an attempt on a run (R23). That also shortens its grace.
+///
+/// A majority has accepted the postponed attempt, so any other run begins after it, and the nodes
+/// remember that run for at least `keep`. An attempt that is not repeated within four fifths of
+/// that time fails as [`Cause::DeadlineExceeded`](crate::Cause::DeadlineExceeded), and the call
+/// must end. The last fifth is for the attempt itself.
+#[must_use]
+pub fn of_run(config: Config, keep: Duration) -> Config {
+    config.with_max_postponement(Duration::from_nanos(nanos(keep) / 5 * 4))
+}
+
 /// Returns the winner's configuration, given a `config` with the [full ttl](lock_ttl).
 ///
 /// The winner renews its lock every 5 s, as a heartbeat. If its requests are metered, as over REST
@@ -124,7 +145,7 @@ pub fn outage_wait(keep: Duration, wait: Option<Duration>) -> Duration {
 pub fn winner(config: Config, keep: Duration, is_metered: bool) -> Config {
     let surplus = if config.ttl().as_duration() == keep { claim_nanos(nanos(keep)) } else { 0 };
     let heartbeats = if is_metered { Heartbeats::Metered } else { Heartbeats::Steady };
-    config.with_surplus((surplus / 1_000_000) as u32).with_heartbeats(heartbeats)
+    of_run(config, keep).with_surplus((surplus / 1_000_000) as u32).with_heartbeats(heartbeats)
 }
 
 /// Derives the parameters of a claim from the parameters of the run's lock.
@@ -356,6 +377,11 @@ impl Contest {
         self.wait_deadline = self.wait_deadline.saturating_sub(elapsed);
         self.outage_until = self.outage_until.saturating_sub(elapsed);
         self
+    }
+
+    /// Lengthens the wait, because a grace has postponed an attempt by this `time` (R23).
+    pub const fn handle_postponement(&mut self, time: Duration) {
+        self.wait_deadline = self.wait_deadline.saturating_add(time);
     }
 
     /// Adds `requests` to the budget of a contest over HTTP.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
 use redlatch_core::internal::wire::{ACQUIRE, EXTEND};
-use redlatch_core::{Config, Instant, Loss, Renewal, Ttl};
+use redlatch_core::{Config, Instant, Loss, Renewal, Retry, Ttl};
 
 use super::{GRANT, NOW, WALL, after, config};
 
@@ -15,6 +15,8 @@ enum Server {
     Down,
     /// Replies with an error to `INFO`.
     Refuses,
+    /// Has a user who may not read `INFO`. The number is as for `Up`.
+    Denies(u32),
     /// Closes the connection on `INFO`.
     Closes,
     WrongPassword,
@@ -104,16 +106,23 @@ impl World {
                     self.open.retain(|it| *it != id);
                     return self.endpoint.handle_closed(self.now, id, "closed");
                 }
-                Server::Refuses if is_info => b"-NOPERM no permissions for 'info'\r\n".into(),
-                Server::Up(_) if command.contains("persistence") => bulk("aof_enabled:0"),
+                Server::Refuses if is_info => b"-ERR unknown command\r\n".into(),
+                Server::Denies(_) if is_info => b"-NOPERM no permissions for 'info'\r\n".into(),
+                Server::Up(_) if command.contains("persistence") => {
+                    bulk("aof_enabled:0 rdb_last_load_keys_loaded:0")
+                }
                 Server::Up(run) if is_info => {
                     bulk(&format!("redis_mode:standalone run_id:{run:040} uptime_in_seconds:1"))
                 }
                 _ if command.contains(ACQUIRE.sha1) => GRANT.into(),
-                Server::Up(2..) if command.contains(EXTEND.sha1) => b"*1\r\n:0\r\n".into(),
-                Server::Up(_) | Server::Down | Server::Refuses | Server::Closes => {
-                    b"*1\r\n:1\r\n".to_vec()
+                Server::Up(2..) | Server::Denies(2..) if command.contains(EXTEND.sha1) => {
+                    b"*1\r\n:0\r\n".into()
                 }
+                Server::Up(_)
+                | Server::Denies(_)
+                | Server::Down
+                | Server::Refuses
+                | Server::Closes => b"*1\r\n:1\r\n".to_vec(),
             };
             self.endpoint.handle_bytes(self.now, id, &reply);
         }
@@ -122,22 +131,53 @@ impl World {
 
 #[test]
 fn a_holder_loses_its_lock_within_the_grace_of_a_call_that_does_not_wait() {
-    let mut world = World::new(Server::Up(1));
-    let held = world.hold();
+    for server in [Server::Up, Server::Denies] {
+        let mut world = World::new(server(1));
+        let held = world.hold();
 
-    // The connection has been idle for longer than it may be used.
-    world.run_until(2_000);
-    world.change_to(Server::Down);
-    world.run_until(2_600);
-    world.server = Server::Up(2);
-    world.run_until(2_850);
-    assert_eq!(world.endpoint.loss(held), Some(Loss::Rejected));
+        // The connection has been idle for longer than it may be used.
+        world.run_until(2_000);
+        world.change_to(Server::Down);
+        world.run_until(2_600);
+        world.server = server(2);
+        world.run_until(2_850);
+        assert_eq!(world.endpoint.loss(held), Some(Loss::Rejected));
+
+        let next = world.acquire("other", config(1));
+        world.run_until(8_849);
+        assert_eq!(world.endpoint.outcome(next), None);
+        world.run_until(8_850);
+        assert!(world.is_granted(next));
+    }
+}
+
+#[test]
+fn a_closed_connection_costs_a_user_without_info_no_delay() {
+    let mut world = World::new(Server::Denies(1));
+    let held = world.hold();
+    world.change_to(Server::Denies(1));
+    world.run_until(500);
 
     let next = world.acquire("other", config(1));
-    world.run_until(3_849);
-    assert_eq!(world.endpoint.outcome(next), None);
-    world.run_until(3_850);
-    assert!(world.is_granted(next));
+    assert!(world.is_granted(next) && world.endpoint.loss(held).is_none());
+}
+
+#[test]
+fn the_grace_does_not_count_against_the_wait_of_twenty_calls_for_one_lock() {
+    let mut world = World::new(Server::Up(1));
+    world.hold();
+    world.change_to(Server::Up(2));
+
+    let config = config(1).with_retry(Retry::within(Duration::from_secs(3)));
+    let calls = [(); 20].map(|()| {
+        world.now = world.now.saturating_add(Duration::from_micros(1));
+        world.acquire("other", config)
+    });
+    for (turn, lock) in (0..).zip(calls) {
+        world.run_until(6_100 + 100 * turn);
+        assert!(world.is_granted(lock), "{turn}: {:?}", world.endpoint.outcome(lock));
+        world.endpoint.release(world.now, lock);
+    }
 }
 
 #[test]

@@ -182,6 +182,9 @@ fn a_lock_that_a_majority_rejects_is_lost_at_that_moment() {
         assert!(!rig.is_valid(), "{nodes} nodes");
         let (lease, loss) = rig.lost();
         assert_eq!((lease.valid_until, loss), (ms(210), Loss::Rejected));
+
+        // R23: the other keys stay until the work has stopped.
+        rig.release().expect_err("it is lost");
         assert!(rig.commands().iter().any(|command| released(command) == Some(lease.token)));
     }
 }

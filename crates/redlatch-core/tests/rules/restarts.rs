@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use redlatch_core::internal::recipes::once;
 use redlatch_core::internal::restarts::Reconnects;
 use redlatch_core::{
     Cause, Command, Config, Event, Hints, Instant, Loss, NodeList, Op, Renewal, Reply, Retry,
@@ -15,6 +16,7 @@ const SNAPSHOT: &str = "loading:0\r\naof_enabled:0\r\nrdb_last_load_keys_loaded:
 const LOADING: &str = "loading:1\r\nasync_loading:0\r\naof_enabled:0\r\n";
 const LOG: &str = "loading:0\r\naof_enabled:1\r\nrdb_last_load_keys_loaded:7\r\n";
 const KVROCKS: &str = "loading:0\r\nbgsave_in_progress:0\r\n";
+const REDIS_6: &str = "loading:0\r\naof_enabled:0\r\n";
 const DAY_MS: u64 = 86_400_000;
 
 /// Returns the start of the server process `run`, which has been up for at least `uptime_ms`.
@@ -124,7 +126,7 @@ const fn is_vote(command: &Command) -> bool {
 }
 
 #[test]
-fn only_a_young_server_with_a_past_and_no_log_is_in_doubt() {
+fn only_a_young_server_with_a_past_is_in_doubt() {
     let old = start(9, DAY_MS, NO_LOG);
     let young = |uptime_ms, persistence| start(1, uptime_ms, persistence);
     let peer = |uptime_ms| start(9, uptime_ms, NO_LOG);
@@ -135,8 +137,11 @@ fn only_a_young_server_with_a_past_and_no_log_is_in_doubt() {
         (young(2_000, SNAPSHOT), peer(2_000), true),
         (young(2_000, NO_LOG), peer(7_000), false),
         (young(60_000, SNAPSHOT), old, false),
-        (young(2_000, LOG), old, false),
-        (young(2_000, KVROCKS), old, false),
+        (young(2_000, LOG), peer(2_000), true),
+        (young(2_000, KVROCKS), peer(2_000), true),
+        (young(2_000, REDIS_6), peer(2_000), true),
+        (ServerStart::denied(0), old, false),
+        (ServerStart::denied(1), old, true),
     ] {
         let mut client = Client::of(&[server, peer, peer]);
         client.acquire();
@@ -172,12 +177,23 @@ fn a_veto_names_the_node_and_lasts_as_long_as_the_key_or_the_doubt() {
 }
 
 #[test]
-fn a_node_in_doubt_cannot_veto() {
-    let restarted = start(1, 2_000, SNAPSHOT);
-    let mut client = Client::of(&[restarted, restarted, start(9, DAY_MS, NO_LOG)]);
-    client.acquire();
-    client.vote(&[no(9_000), YES, YES]);
-    assert!(client.is_granted());
+fn only_a_node_that_may_have_brought_a_released_key_back_loses_its_veto() {
+    for (first_info, second_info, has_veto) in [
+        (SNAPSHOT, SNAPSHOT, false),
+        (LOADING, SNAPSHOT, false),
+        (NO_LOG, NO_LOG, true),
+        (LOG, LOG, true),
+        (LOADING, LOG, true),
+    ] {
+        let servers =
+            [start(1, 7_000, first_info), start(2, 7_000, SNAPSHOT), start(9, DAY_MS, NO_LOG)];
+        let mut client = Client::of(&servers);
+        assert!(!client.list.note_server(ms(0), node(0), start(1, 7_000, second_info)));
+
+        client.acquire();
+        client.vote(&[no(9_000), YES, YES]);
+        assert_eq!(client.is_granted(), !has_veto, "{first_info} {second_info}");
+    }
 }
 
 #[test]
@@ -185,7 +201,7 @@ fn only_a_majority_that_needs_a_node_in_doubt_waits_for_a_hung_node() {
     let old = start(9, DAY_MS, NO_LOG);
     for (restarted, silent, granted_at) in [(0, None, 100), (0, Some(2), 0), (2, None, 0)] {
         let mut servers = [old; 3];
-        servers[restarted] = start(1, 2_000, NO_LOG);
+        servers[restarted] = start(1, 7_000, NO_LOG);
         let mut client = Client::of(&servers);
         client.acquire();
         client.session.set_silent(set(silent));
@@ -201,7 +217,7 @@ fn only_a_majority_that_needs_a_node_in_doubt_waits_for_a_hung_node() {
 #[test]
 fn a_call_that_does_not_wait_is_granted_after_the_grace_without_a_failure() {
     for (server, voted_at, repeated_at) in
-        [(start(1, 300, SNAPSHOT), 0, 700), (start(1, 5_000, LOADING), 4_000, 5_000)]
+        [(start(1, 300, SNAPSHOT), 0, 5_700), (start(1, 5_000, LOADING), 4_000, 10_000)]
     {
         let mut client = Client::of(&[server]);
         client.now = ms(voted_at);
@@ -218,7 +234,7 @@ fn a_call_that_does_not_wait_is_granted_after_the_grace_without_a_failure() {
 #[test]
 fn the_grace_overruns_a_wait_but_not_a_deadline() {
     let wait = Retry::within(millis(500));
-    for (retry, ends_at, is_granted) in [(wait, 1_000, true), (wait.ending_in_time(), 500, false)] {
+    for (retry, ends_at, is_granted) in [(wait, 6_000, true), (wait.ending_in_time(), 500, false)] {
         let mut client = Client::settled(1);
         client.acquire_with(|it| it.with_retry(retry));
         client.vote(&[UNKNOWN]);
@@ -258,7 +274,7 @@ fn a_promoted_replica_has_just_started_whatever_its_uptime_and_its_log() {
     client.restart(0, start(2, DAY_MS, LOG).behind_sentinels());
     client.acquire();
     client.vote(&[YES]);
-    assert_eq!((client.is_granted(), client.sleep()), (false, ms(1_000)));
+    assert_eq!((client.is_granted(), client.sleep()), (false, ms(6_000)));
 }
 
 #[test]
@@ -287,9 +303,15 @@ fn a_holder_renews_after_a_restart_but_not_after_a_new_connection() {
 
 #[test]
 fn a_lock_that_a_restart_has_cost_keeps_its_other_keys_until_the_release_or_for_the_grace() {
-    for releases in [true, false] {
+    // The last lock is released when its keys have expired, which takes no command.
+    for (runs_work, releases, released_at) in
+        [(false, true, 0), (false, false, 6_000), (true, true, 0), (true, false, 30_000)]
+    {
         let mut client = Client::settled(3);
-        client.acquire_with(|it| it.with_renewal(Renewal::up_to(Duration::MAX)));
+        client.acquire_with(|it| {
+            let renewed = it.with_renewal(Renewal::up_to(Duration::MAX));
+            if runs_work { renewed.running_work() } else { renewed }
+        });
         client.vote(&[YES, YES, NO]);
         client.events.clear();
 
@@ -302,13 +324,105 @@ fn a_lock_that_a_restart_has_cost_keeps_its_other_keys_until_the_release_or_for_
             client.session.release(client.now).expect_err("it is lost");
             client.drain();
         }
-        while client.commands.is_empty() {
+        while client.commands.is_empty() && !client.session.is_idle() {
             client.now = client.session.poll_timeout().expect("the keys are to be released");
             client.session.handle_timeout(client.now);
             client.drain();
         }
-        assert_eq!(client.now, ms(if releases { 0 } else { 1_000 }));
-        assert!(matches!(client.commands[..], [_, Command { op: Op::Release { .. }, .. }, _]));
+        assert!((ms(released_at)..ms(released_at + 500)).contains(&client.now), "{:?}", client.now);
+        let is_released =
+            matches!(client.commands[..], [_, Command { op: Op::Release { .. }, .. }, _]);
+        assert_eq!(is_released, released_at < 30_000);
+    }
+}
+
+#[test]
+fn lost_work_must_stop_within_the_grace_unless_a_key_keeps_rivals_out() {
+    for (has_restarted, last_vote, stop_by) in [
+        (true, NO, ms(5_000)),
+        (true, UNKNOWN, ms(5_000)),
+        (true, YES, Instant::MAX),
+        (false, NO, Instant::MAX),
+    ] {
+        let mut client = Client::holder(3);
+        if has_restarted {
+            client.restart(0, start(4, 0, NO_LOG));
+        } else {
+            client.session.extend(client.now).expect("it is held");
+            client.drain();
+        }
+
+        client.vote(&[NO, NO, last_vote]);
+        assert_eq!(client.session.stop_by(), stop_by, "{last_vote:?}");
+        // Without any key, nothing is worth withholding.
+        assert_eq!(client.commands.is_empty(), last_vote != NO);
+    }
+}
+
+#[test]
+fn a_key_keeps_no_rival_out_if_its_node_has_loaded_a_snapshot_or_restarts_later() {
+    for restarts_later in [false, true] {
+        let mut client = Client::holder(3);
+        client.restart(0, start(4, 0, NO_LOG));
+        if !restarts_later {
+            client.restart(2, start(5, 0, SNAPSHOT));
+        }
+        client.vote(&[NO, NO, YES]);
+
+        if restarts_later {
+            assert_eq!(client.session.watched(client.now, &client.list), set([2]));
+            client.restart(2, start(5, 0, NO_LOG));
+        }
+        assert_eq!(client.session.stop_by(), ms(5_000));
+    }
+}
+
+#[test]
+fn the_grace_does_not_count_against_the_wait() {
+    let mut client = Client::settled(1);
+    client.restart(0, start(2, 0, NO_LOG));
+    client.acquire_with(|it| it.with_retry(Retry::within(millis(2_000))));
+    client.vote(&[YES]);
+
+    while !matches!(client.events.last(), Some(Event::Failed { .. })) {
+        client.sleep();
+        if client.commands.iter().any(is_vote) {
+            client.vote(&[no(9_000)]);
+        }
+    }
+    assert!((ms(7_500)..=ms(8_000)).contains(&client.now), "{:?}", client.now);
+    assert_eq!(client.list.postponement(ms(9_000), millis(8_000)), millis(5_000));
+}
+
+#[test]
+fn a_jobs_grace_is_less_than_half_its_keep_and_a_late_repetition_fails() {
+    for (late_ms, is_repeated) in [(0, true), (1_600, true), (1_601, false)] {
+        let mut client = Client::settled(1);
+        client.restart(0, start(2, 0, NO_LOG));
+        client.acquire_with(|it| once::of_run(it, millis(4_000)));
+        client.vote(&[YES]);
+
+        client.commands.clear();
+        client.session.handle_timeout(ms(1_599));
+        client.drain();
+        assert!(!client.commands.iter().any(is_vote));
+
+        client.session.handle_timeout(ms(1_600 + late_ms));
+        client.drain();
+        assert_eq!(client.commands.iter().any(is_vote), is_repeated);
+        let has_failed =
+            matches!(client.events[..], [Event::Failed { cause: Cause::DeadlineExceeded, .. }]);
+        assert_eq!(has_failed, !is_repeated);
+    }
+}
+
+#[test]
+fn a_new_client_of_a_program_waits_only_for_the_rest_of_its_grace() {
+    for (ago_ms, repeated_at) in [(100, 6_000), (4_000, 2_000)] {
+        let mut client = Client::of(&[start(1, 20_000, NO_LOG).restarted(millis(ago_ms))]);
+        client.acquire();
+        client.vote(&[YES]);
+        assert_eq!((client.is_granted(), client.sleep()), (false, ms(repeated_at)));
     }
 }
 

@@ -78,7 +78,7 @@ const clients = {
         async run(url, call) {
             // By default ioredis 6 backs off, with up to 200 ms of jitter. After a refusing port,
             // it can reconnect later than a release waits, and the key stays until it expires.
-            const options = { socketTimeout: 2000, retryStrategy: () => 50 };
+            const options = { socketTimeout: 2000 };
             const redis = new Redis(url, options).on("error", () => {});
             await callOn(new Redlatch([ioredis(redis)]), call).finally(() => redis.disconnect());
         },

@@ -6,7 +6,7 @@ import { readFileSync } from "node:fs";
 import { after, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "redlatch/connect";
-import { useServers } from "../../../../tests/kit/fleet.js";
+import { startRedis, useServers } from "../../../../tests/kit/fleet.js";
 import { CUTS, serve, startCutter, startRelay } from "../../../../tests/kit/network.js";
 import { port } from "../../../../tests/kit/ports.js";
 import { folder, until } from "../../../../tests/kit/processes.js";
@@ -189,6 +189,32 @@ function testLocks(site) {
         const address = `redis://:sesame@${HOST}:${port}/${database}`;
         assert.match(await lock({ address }, failOver), LOST_LOCK);
     });
+
+    for (const nodes of database ? [] : [1, 3]) {
+        test(`after a restart of ${nodes} nodes, a holder renews, and a new request waits for the grace`, async (t) => {
+            const { lock } = await setUp(t, site);
+            const start = () => Promise.all(times(nodes, async () => startRedis(await port())));
+            const [former, later] = [await start(), await start()];
+            for (const { close } of [...former, ...later]) t.after(close);
+            const relays = await Promise.all(former.map((it) => startRelay(t, it.port)));
+            const address = relays.map(({ port }) => `redis://${HOST}:${port}`).join();
+
+            let restartedAt;
+            const restart = async () => {
+                restartedAt = performance.now();
+                for (const [node, relay] of relays.entries()) {
+                    relay.target = later[node].port;
+                    for (const route of relay.routes.splice(0)) route.client.destroy();
+                }
+                // The usual renewal would come after minutes.
+                await until("it renews", () => relays.every(({ routes }) => routes.length > 0));
+            };
+            assert.match(await lock({ address }, restart), LOST_LOCK);
+
+            const waited = await lock({ address }, () => performance.now() - restartedAt);
+            assert.ok(Number(waited) >= 5900, waited);
+        });
+    }
 
     test("a repeated mark does not hide a lost lock", async (t) => {
         const { lock } = await setUp(t, site);

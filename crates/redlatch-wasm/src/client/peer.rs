@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redlatch_core::ServerStart;
 use redlatch_core::internal::wire::MISSING_SCRIPT;
 use redlatch_core::wire::{ScriptCall, ScriptFailure};
 
@@ -44,6 +45,10 @@ impl Peer {
 
     pub(super) fn progress(&self) -> Option<Progress> {
         self.node.progress()
+    }
+
+    pub(super) fn watch_server(&self) -> Option<ServerStart> {
+        self.node.watch_server()
     }
 
     /// Sends a command that changes no lock.

@@ -67,6 +67,11 @@ impl Core {
         // JavaScript tracks the phase itself.
         match NodeId::new(number as usize) {
             Some(node) if is(Input::Notify) => session.handle_notification(now, node),
+            Some(node) if is(Input::Disconnect) => {
+                if session.watched(now, &self.0.list.borrow()).contains(node) {
+                    session.handle_restart(now, node);
+                }
+            }
             _ if is(Input::Listen) => session.handle_listening(now, self.0.nodes(number)),
             _ if is(Input::Budget) => session.set_max_commands(number),
             _ if is(Input::Release) => _ = session.release(now),

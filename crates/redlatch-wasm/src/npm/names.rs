@@ -14,6 +14,8 @@ pub enum Input {
     Listen,
     /// A node has reserved the key for this waiter. The input's `number` is the node's index.
     Notify,
+    /// The lock's socket in a Worker has closed. The input's `number` is the node's index.
+    Disconnect,
     /// Sets the lock's total command budget to the input's `number`.
     Budget,
     /// The application releases the lock, or cancels its acquire.

@@ -257,9 +257,15 @@ impl Core {
         }
     }
 
-    /// As [`Contest::handle_failure`].
-    pub fn contest_failure(&self, failure: u32) {
+    /// As [`once::begin_within`].
+    pub fn begin_within(&self, keep: f64, wait: f64) -> f64 {
+        millis(once::begin_within(duration(keep), duration(wait)))
+    }
+
+    /// As [`Contest::handle_failure`], for an attempt that a grace has `postponed` by this time.
+    pub fn contest_failure(&self, failure: u32, postponed: f64) {
         if let Some(contest) = &mut *self.0.contest.borrow_mut() {
+            contest.handle_postponement(duration(postponed));
             contest.handle_failure(self.0.now(), failure_of(failure));
         }
     }

@@ -10,30 +10,45 @@ use crate::driver::Driver;
 #[wasm_bindgen]
 impl Core {
     /// Records a node's replies to `INFO server` and `INFO persistence`, which are `age` ms old.
-    /// Returns `true` if they show a restart, which the locks have then handled.
+    /// Returns `true` if the server may have restarted.
+    ///
+    /// `failures` is for [`ServerStart::denied`], and `restarted` for [`ServerStart::restarted`].
+    /// Each is negative if it does not apply.
+    #[expect(clippy::too_many_arguments, reason = "an object would need more glue")]
     pub fn note_server(
         &self,
         node: usize,
         server: &[u8],
         persistence: &[u8],
         age: f64,
+        failures: f64,
+        restarted: f64,
         has_sentinels: bool,
     ) -> bool {
         let Some(node) = NodeId::new(node) else { return false };
-        let Some(start) = ServerStart::of(server, persistence) else { return false };
+        let denied = (failures >= 0.0).then(|| ServerStart::denied(failures as u64));
+        let Some(start) = ServerStart::of(server, persistence).or(denied) else { return false };
         let start = if has_sentinels { start.behind_sentinels() } else { start };
+        let start = if restarted >= 0.0 { start.restarted(duration(restarted)) } else { start };
 
         let now = self.0.now();
-        if !self.0.list.borrow_mut().note_server(now, node, start.aged(duration(age))) {
-            return false;
-        }
+        self.0.list.borrow_mut().note_server(now, node, start.aged(duration(age)))
+    }
 
+    /// Tells the locks that rely on `node` of its restart.
+    pub fn handle_restart(&self, node: usize) {
+        let Some(node) = NodeId::new(node) else { return };
         for driver in self.0.locks().filter(|driver| self.watches(driver, node)) {
             let now = driver.begin_input();
             driver.session().handle_restart(now, node);
             driver.run();
         }
-        true
+    }
+
+    /// As [`NodeList::postponement`](redlatch_core::NodeList::postponement).
+    pub fn postponement(&self, elapsed: f64) -> f64 {
+        let now = self.0.now();
+        millis(self.0.list.borrow().postponement(now, duration(elapsed)))
     }
 
     /// Returns `true` if a lock needs a connection to this node, to notice its restart.

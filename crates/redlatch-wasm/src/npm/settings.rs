@@ -58,6 +58,8 @@ pub enum Setting {
     IsClaim,
     /// The job's `keep`, if this lock lets its holder run a job of `once`.
     Keep,
+    /// The job's `keep`, if this lock is an attempt on a run of `once`.
+    KeepOfAttempt,
     /// 1 for a single attempt that is not retried after a split vote.
     IsOnlyAttempt,
     /// 1 if the platform limits the number of HTTP requests per invocation, as Workers do.
@@ -90,6 +92,12 @@ impl Settings<'_> {
             config = config.with_renewal(Renewal::up_to(max_hold));
         } else if self.value(Setting::IsForWork).is_some() {
             config = settings::for_work(config);
+        }
+        if self.value(Setting::IsForWork).is_some() {
+            config = config.running_work();
+        }
+        if let Some(keep) = self.duration(Setting::KeepOfAttempt) {
+            config = once::of_run(config, keep);
         }
         if self.value(Setting::IsShared).is_some() {
             config = config.shared();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redlatch_core::{Config, Instant};
+use redlatch_core::{Config, Instant, NodeList};
 use redlatch_types::Options;
 
 /// The deadlines of an acquire in the backlog. They apply to its first attempt, and to each retry.
@@ -14,6 +14,11 @@ pub(super) struct QueueDeadlines {
     fails_in_outage_at: Instant,
     /// The end of the call's wait, or of the default wait if the call makes only one attempt.
     ends_at: Instant,
+    /// When the call began, and for how long a grace has postponed it. `None` if the call has a
+    /// deadline that no grace postpones.
+    postponed: Option<(Instant, Duration)>,
+    /// When a job's attempt must have begun, whatever its wait.
+    begin_by: Instant,
     /// When to call [`is_over`](Self::is_over) again.
     pub(super) check_at: Instant,
 }
@@ -24,6 +29,8 @@ impl QueueDeadlines {
         urgent_at: Instant::MAX,
         fails_in_outage_at: Instant::MAX,
         ends_at: Instant::MAX,
+        postponed: None,
+        begin_by: Instant::MAX,
         check_at: Instant::MAX,
     };
 
@@ -45,8 +52,29 @@ impl QueueDeadlines {
         };
         let fails_in_outage_at = since.saturating_add(in_outage.min(wait));
 
-        let check_at = urgent_at.min(fails_in_outage_at);
-        Self { urgent_at, fails_in_outage_at, ends_at: since.saturating_add(wait), check_at }
+        let begin_by = since.saturating_add(options.begin_within());
+        Self {
+            urgent_at,
+            fails_in_outage_at,
+            ends_at: since.saturating_add(wait),
+            postponed: options.deadline().is_none().then_some((since, Duration::ZERO)),
+            begin_by,
+            check_at: urgent_at.min(fails_in_outage_at).min(begin_by),
+        }
+    }
+
+    /// Moves the deadlines, because a grace does not count against the wait (R23). Returns by how
+    /// much they have moved in total.
+    pub(super) fn postpone(&mut self, now: Instant, list: &NodeList) -> Duration {
+        let Some((since, total)) = &mut self.postponed else { return Duration::ZERO };
+        let time = list.postponement(now, now.saturating_duration_since(*since));
+        let added = time.saturating_sub(*total);
+        *total += added;
+
+        for at in [&mut self.urgent_at, &mut self.fails_in_outage_at, &mut self.ends_at] {
+            *at = at.saturating_add(added);
+        }
+        *total
     }
 
     /// Returns the time until the call should start.
@@ -61,7 +89,7 @@ impl QueueDeadlines {
     /// Returns `true` if the call may not stay queued any longer. `outage_at` is the earliest time
     /// at which the client can detect an outage.
     pub(super) fn is_over(&mut self, now: Instant, outage_at: Instant) -> bool {
-        let over_at = self.fails_in_outage_at.max(outage_at).min(self.ends_at);
+        let over_at = self.fails_in_outage_at.max(outage_at).min(self.ends_at).min(self.begin_by);
         self.check_at = if self.is_urgent(now) { over_at } else { over_at.min(self.urgent_at) };
         now >= over_at
     }

@@ -1,12 +1,13 @@
 //! Notices the restart of a node's server, for the locks that it may have forgotten (R23).
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use redlatch_core::internal::restarts::Reconnects;
 use redlatch_core::{Instant, ServerStart};
 use tokio::runtime::Handle;
 
-use super::{Message, Node, State};
+use super::{Connection, Message, Node, State};
 use crate::clock;
 use crate::sync::lock;
 
@@ -28,6 +29,23 @@ impl Node {
         let start = if self.endpoint.has_sentinels() { start.behind_sentinels() } else { start };
         if lock(&self.client.list).note_server(read_at, self.id, start) {
             let _closed = self.client.inbox.send(Message::Restarted(self.id));
+        }
+    }
+
+    /// Reads `INFO` again until the server has loaded its data, and shows its append-only file.
+    /// Returns sooner if `connection` is no longer the current one.
+    pub(super) async fn await_loading(node: Weak<Self>, connection: Connection) {
+        const INTERVAL: Duration = Duration::from_millis(250);
+
+        let current = || node.upgrade().filter(|it| it.generation() == Some(connection.generation));
+        while let Some(timeout) = current().map(|it| it.query_timeout()) {
+            let Ok(Ok(info)) = clock::timeout(timeout, connection.server_info()).await else {
+                return;
+            };
+            if let Some((node, start)) = current().zip(info.start().filter(|it| !it.is_loading())) {
+                return node.note_server(clock::now(), start);
+            }
+            clock::sleep(INTERVAL).await;
         }
     }
 

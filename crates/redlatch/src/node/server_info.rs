@@ -86,6 +86,11 @@ impl ServerInfo {
         ServerStart::of(it.server.as_bytes(), it.persistence.as_bytes())
     }
 
+    /// Returns `true` if the user lacks the permission for `INFO`.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.contains("NOPERM"))
+    }
+
     pub(crate) const fn server_count(&self) -> usize {
         self.servers.len()
     }

@@ -189,7 +189,8 @@ async fn store(
                 return Ok(is_stored);
             }
 
-            // `SET … IFEQ` compares with one value. The key may hold the marker of an earlier round.
+            // `SET … IFEQ` compares with one value. The key may hold the marker of an earlier
+            // round.
             run(key, node, &connection, round.op(token.done())).await
         })
         .await

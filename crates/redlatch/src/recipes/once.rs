@@ -193,6 +193,8 @@ impl Redlatch {
         let wait = self.adjusted(&name, keep.clone()).job_wait();
         let mut contest = Contest::new(clock::now(), self.inner.quorum, keep.ttl, wait, false)
             .watching(needs_life);
+        let begin_within = once::begin_within(keep.ttl, wait.unwrap_or_default());
+        let begin_by = clock::now().saturating_add(begin_within);
         let mut last_error = Error::Closed;
 
         loop {
@@ -202,10 +204,18 @@ impl Redlatch {
                 Step::Attempt { after } => {
                     self.sleep(after).await?;
                     let cleanup = Some(cleanups.add());
-                    let for_claim = options.for_claim(contest.outage_wait(clock::now()));
+                    let begun = clock::now();
+                    let begin_within = begin_by.saturating_duration_since(begun);
+                    let for_claim =
+                        options.for_claim(keep.ttl, contest.outage_wait(begun), begin_within);
                     let claim = self.start(name.clone(), for_claim, cleanup, None)?.await;
                     let guard = match claim {
                         Ok(claim) => self.prolong(claim, &options, &mut contest, cleanups).await,
+                        // The nodes may have forgotten another replica's run by now.
+                        Err(error @ Error::DeadlineExceeded { .. }) => return Err(error),
+                        Err(error @ Error::Overloaded { .. }) if clock::now() >= begin_by => {
+                            return Err(error);
+                        }
                         Err(error) => Err(error),
                     };
 
@@ -213,6 +223,7 @@ impl Redlatch {
                         Ok(guard) => return Ok(Outcome::Ran(guard)),
                         Err(error) => last_error = error,
                     }
+                    contest.handle_postponement(self.inner.postponement(begun));
                     contest.handle_failure(clock::now(), last_error.failure());
                 }
                 Step::Look { after, nodes } => {

@@ -107,7 +107,11 @@ impl Semaphore {
         }
 
         let search = Search::new(redlatch.inner.quorum, Link::Sockets, permits.count, wait, seed);
-        let elapsed = || clock::now().saturating_duration_since(since);
+        let elapsed = || {
+            clock::now()
+                .saturating_duration_since(since)
+                .saturating_sub(redlatch.inner.postponement(since))
+        };
         let cleanups = &Cleanups::default();
         let lock = |it, options, _| async move {
             redlatch.start(permits.lock(it), options, Some(cleanups.add()), None)?.await

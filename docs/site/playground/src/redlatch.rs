@@ -148,7 +148,8 @@ impl Driver {
         // The uptime can stay 0, because a whole run is shorter than the doubt after a restart.
         let server =
             format!("redis_mode:standalone\r\nrun_id:f{run_id:039}\r\nuptime_in_seconds:0");
-        let Some(start) = ServerStart::of(server.as_bytes(), b"aof_enabled:0") else { return };
+        let empty = b"aof_enabled:0\r\nrdb_last_load_keys_loaded:0";
+        let Some(start) = ServerStart::of(server.as_bytes(), empty) else { return };
         if self.list.note_server(now, node, start) {
             for (_, session) in &mut self.sessions {
                 session.handle_restart(now, node);

@@ -5,6 +5,7 @@
 //!
 //! A release can overtake its acquire, so a node may still accept a token that the client has
 //! abandoned. The client has to follow such a *late acceptance* immediately with another release.
+//! Only a lock that the nodes have rejected may wait with its first release, until its work ends.
 
 use redlatch_core::Token;
 
@@ -115,6 +116,11 @@ pub(super) struct LateAcceptances {
     last_abandoned: Option<TokenName>,
     /// The late acceptance that the client is handling, until it sends the release.
     pending: Option<LateAcceptance>,
+    /// The token of the latest release.
+    released: Option<Token>,
+    /// A token that the nodes have rejected, until its first release. The client may keep its other
+    /// keys meanwhile (R23).
+    kept: Option<Token>,
 }
 
 #[derive(Debug)]
@@ -133,6 +139,11 @@ impl LateAcceptances {
         }
     }
 
+    /// Records that a majority has rejected the lease with `token`.
+    pub(super) fn note_rejection(&mut self, token: Token) {
+        self.kept = Some(token).filter(|_| self.released != Some(token));
+    }
+
     /// Records `answer` as pending, if it is a late acceptance.
     pub(super) fn note_reply(&mut self, client_time: u64, answer: &Answer, limits: &Limits) {
         let node_has_key = answer.answered == ReplyKind::Accepted
@@ -145,7 +156,8 @@ impl LateAcceptances {
             self.pending = Some(LateAcceptance {
                 node: answer.node,
                 token: answer.token,
-                is_excused: is_excused(client_time, answer, limits),
+                is_excused: self.kept == Some(answer.token)
+                    || is_excused(client_time, answer, limits),
             });
         }
     }
@@ -153,6 +165,8 @@ impl LateAcceptances {
     /// Clears the pending late acceptance if it is for `token` on `node`. Returns `true` if it was
     /// cleared.
     pub(super) fn resolve(&mut self, node: usize, token: &Token) -> bool {
+        self.released = Some(*token);
+        self.kept.take_if(|kept| kept == token);
         self.pending.take_if(|late| late.node == node && late.token == *token).is_some()
     }
 

@@ -107,7 +107,10 @@ impl Checker {
                 self.cover(Situation::AtRisk);
                 Some(operation)
             }
-            (Event::Lost { loss, .. }, Operation::Held { granted }) => {
+            (Event::Lost { lease, loss }, Operation::Held { granted }) => {
+                if *loss == redlatch_core::Loss::Rejected {
+                    self.clients[client].late_acceptances.note_rejection(lease.token);
+                }
                 self.observe_loss(client, now, client_time, granted, *loss);
                 Some(Operation::None)
             }

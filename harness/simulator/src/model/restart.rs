@@ -7,7 +7,7 @@
 //!
 //! - The contender gets no vote from that node before the restart. Of two clients that share the
 //!   node, one has its vote from before, and this is the one that is called the holder.
-//! - A tick is a second, which is both the grace and the node timeout. A command runs within its
+//! - A tick is as long as the grace, and so is the node timeout. A command runs within its
 //!   tick or is lost, and time ends after `Bounds::extensions` ticks. So the doubt, which lasts a
 //!   minute, outlasts each lease.
 //! - A command and its reply are one step. A client learns of the restart in a step of its own, so
@@ -328,7 +328,7 @@ impl Search<'_> {
         Session::new(if renews { renewing } else { self.config })
     }
 
-    /// Returns `true` if the model's assumption allows a second to pass.
+    /// Returns `true` if the model's assumption allows a tick to pass.
     fn may_tick(&self, state: &State) -> bool {
         let [holder, contender] = &state.clients;
         match self.model {

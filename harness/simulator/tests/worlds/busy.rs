@@ -151,10 +151,10 @@ fn a_slow_minority_gets_the_latest_extension_after_its_reply() {
     }
     world.run_for(SECOND);
 
-    let ttls = world.links[2].sent.iter().filter_map(|op| match op {
-        Op::Extend { ttl, .. } => Some(ttl.millis()),
-        _ => None,
-    });
+    let ttls = world.links[2]
+        .sent
+        .iter()
+        .filter_map(|op| if let Op::Extend { ttl, .. } = op { Some(ttl.millis()) } else { None });
     assert_eq!(Vec::from_iter(ttls), [20_000, 40_000]);
 }
 
@@ -381,7 +381,8 @@ impl World {
             let link = &mut self.links[command.id.node().index()];
             let mut due = now + link.lag;
             match link.in_flight.iter().find(|(it, _)| it.op == command.op) {
-                // R6: the drivers let the release for a late acceptance share the first one's reply.
+                // R6: the drivers let the release for a late acceptance share the first one's
+                // reply.
                 Some((_, first))
                     if is_after_acceptance && matches!(command.op, Op::Release { .. }) =>
                 {

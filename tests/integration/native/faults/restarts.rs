@@ -1,5 +1,7 @@
 //! Without the restart guard, a client doubts a node that has restarted (R23).
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use redlatch::{Error, Loss};
 use redlatch_tests::{Owner, eventually};
@@ -61,6 +63,19 @@ async fn one_restart_of_three_gives_a_lock_on_two_nodes_no_second_holder() {
     eventually("the release has landed", async || cluster[1].owner_of("job") == Owner::Nobody)
         .await;
     assert_granted(rival.try_acquire("job", patient())).await;
+}
+
+#[tokio::test]
+async fn twenty_callers_who_wait_for_one_lock_across_a_restart_all_get_it() {
+    let (cluster, redlatch) = start(1);
+    assert_granted(redlatch.try_acquire("first", patient())).await;
+
+    cluster[0].restart();
+    // Shorter than the grace.
+    let options = patient().wait(Duration::from_millis(5_500));
+    let call = |_| redlatch.using("job", options.clone(), async |_| ());
+    let results = join_all((0..20).map(call)).await;
+    assert_eq!(results.iter().find_map(|it| it.as_ref().err()), None);
 }
 
 #[tokio::test]

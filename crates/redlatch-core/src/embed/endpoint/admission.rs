@@ -23,7 +23,7 @@ use crate::embed::error::{Error, Failure};
 use crate::embed::ids::LockId;
 use crate::embed::local_queues::LocalQueues;
 use crate::load::{self, Lane, Link, SWEEP_INTERVAL, Slot, SlotUse, Ticket, Wanted, Window};
-use crate::{Cause, Config, Event, Instant, Proposal, Session, Tally};
+use crate::{Cause, Config, Event, Instant, NodeList, Proposal, Session, Tally};
 
 pub(super) struct Admission {
     local_queues: LocalQueues,
@@ -46,6 +46,8 @@ pub(super) struct Admission {
 pub(super) struct Call {
     random: [u8; 16],
     arrived_at: Instant,
+    /// The time in the local queue that does not count against the wait (R23).
+    postponed: Duration,
     place: Place,
 }
 
@@ -63,10 +65,22 @@ enum Place {
 }
 
 impl Call {
+    const fn wait_deadline(&self, config: &Config) -> Instant {
+        config.retry().wait_deadline(self.arrived_at).saturating_add(self.postponed)
+    }
+
+    /// Lengthens the wait by the grace that has postponed the calls ahead of this one.
+    fn note_postponement(&mut self, now: Instant, config: &Config, list: &NodeList) {
+        if matches!(self.place, Place::InLocalQueue) && !config.retry().ends_in_time() {
+            let time = list.postponement(now, now.saturating_duration_since(self.arrived_at));
+            self.postponed = self.postponed.max(time);
+        }
+    }
+
     /// Returns the call's remaining wait, counting all time since its arrival, even time spent
     /// queued for a slot.
     fn rest_of_wait(&self, now: Instant, config: &Config) -> Duration {
-        config.retry().wait_deadline(self.arrived_at).saturating_duration_since(now)
+        self.wait_deadline(config).saturating_duration_since(now).min(config.retry().wait())
     }
 
     /// Returns `true` if the call has a hard deadline (`ends_in_time`), and that deadline has
@@ -98,8 +112,8 @@ impl Admission {
         entry: &Entry,
     ) -> Option<Instant> {
         match entry.call {
-            Some(Call { place: Place::InLocalQueue, arrived_at, .. }) => {
-                Some(entry.session.config().retry().wait_deadline(arrived_at))
+            Some(call @ Call { place: Place::InLocalQueue, .. }) => {
+                Some(call.wait_deadline(entry.session.config()))
             }
             Some(Call { place: Place::BeforeWindow { until, .. }, .. }) => Some(until),
             None if entry.session.is_waiting() => {
@@ -207,7 +221,7 @@ impl Endpoint {
             Place::InLocalQueue
         };
 
-        entry.call = Some(Call { random, arrived_at: self.now, place });
+        entry.call = Some(Call { random, arrived_at: self.now, postponed: Duration::ZERO, place });
         self.advance(lock);
     }
 
@@ -299,6 +313,7 @@ impl Endpoint {
         let Some(call) = &mut entry.call else { return };
 
         let config = entry.session.config();
+        call.note_postponement(self.now, config, &self.list);
         call.place = self.admission.place_before_window(
             self.now,
             config,
@@ -310,6 +325,15 @@ impl Endpoint {
     }
 
     fn end_local_wait(&mut self, lock: LockId) {
+        if let Some(Entry { call: Some(call), session, .. }) =
+            self.locks.get_mut(&lock).map(AsMut::as_mut)
+        {
+            call.note_postponement(self.now, session.config(), &self.list);
+            if self.now < call.wait_deadline(session.config()) {
+                return;
+            }
+        }
+
         let Some(Entry { key, .. }) = self.locks.get(&lock).map(AsRef::as_ref) else { return };
         let local_queues = &mut self.admission.local_queues;
         let first = local_queues.first(key).and_then(|first| self.locks.get(&first));

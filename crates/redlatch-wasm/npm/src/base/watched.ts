@@ -6,6 +6,10 @@ export interface ServerInfo {
     readonly persistence: string;
     /** When they arrived, by `performance.now()`. */
     readonly readAt: number;
+    /** Set if the user may not read `INFO`: how many attempts to connect have failed so far. */
+    readonly failures: number | undefined;
+    /** When the server was first seen to be back from its latest restart, if it was. */
+    readonly restartedAt: number | undefined;
 }
 
 /** A client's interest in one of its nodes, while it has locks. */
@@ -19,8 +23,6 @@ export interface Follower {
 
 export interface WatchedServer {
     readonly latest: ServerInfo | undefined;
-    /** The replies that `latest` has replaced. */
-    readonly previous: ServerInfo | undefined;
     /** How many connections the node has had. */
     readonly connections: number;
     readonly hasSentinels: boolean;

@@ -18,6 +18,7 @@ import { Attempts } from "../lock/attempts.js";
 import { type Call, validate } from "../lock/call.js";
 import type { Hold } from "../lock/hold.js";
 import { LockLoop } from "../lock/loop.js";
+import { waitedSince } from "../quorum/context.js";
 import { checkServers, needsServerCheck } from "../quorum/lists.js";
 import { noQuorum } from "../quorum/votes.js";
 import type { Admission, Wanted } from "../quorum/window.js";
@@ -118,16 +119,17 @@ class Ticket {
      * if the call is invalid.
      */
     waitInLine(outage: number): Promise<boolean> {
-        const { clock, lines } = this.#call.context;
+        const { context } = this.#call;
         validate(this.#call);
 
-        this.#enteredAt = clock.performance() - outage;
-        return lines.enter(this.#lineKey, this.#remainingWait - outage, this.#signal);
+        this.#enteredAt = context.clock.performance() - outage;
+        const left = (): number => this.#remainingWait - waitedSince(context, this.#enteredAt);
+        return context.lines.enter(this.#lineKey, left, this.#signal);
     }
 
     endWaitInLine(isFirst: boolean): void {
         this.#isFirst = isFirst;
-        this.#remainingWait -= this.#call.context.clock.performance() - this.#enteredAt;
+        this.#remainingWait -= Math.max(waitedSince(this.#call.context, this.#enteredAt), 0);
     }
 
     /**

@@ -1,7 +1,6 @@
 // Renews the lock of `using`. It uses only the lock's public members, because a subclass or a test
 // may have replaced `acquire` with a function that returns its own lock object.
 import { type Timer, wakeAfter } from "../base/clock.js";
-import { RESTART_GRACE } from "../base/constants.js";
 import { LostError, quoted } from "../base/error.js";
 
 interface Extensible<Lock> {
@@ -10,6 +9,8 @@ interface Extensible<Lock> {
     extend(duration: number): Promise<Lock>;
 }
 
+/** The least delay before an extension is retried after a restart. The longest is twice that. */
+const RETRY_AFTER_RESTART_MS = 125;
 /** The longest delay for a timer: about 23 days, which is close to the limit of `setTimeout`. */
 const MAX_DELAY_MS = 2e9;
 
@@ -71,7 +72,7 @@ export class Renewal<Lock extends Extensible<Lock>> {
         // Until an extension that began after a restart has succeeded, retry well within the grace.
         // The jitter keeps the holders of a starting server from acting in step.
         const isInDoubt = this.#survivedRestarts < this.#restarts;
-        const maxDelay = isInDoubt ? (RESTART_GRACE / 8) * (1 + Math.random()) : Infinity;
+        const maxDelay = isInDoubt ? RETRY_AFTER_RESTART_MS * (1 + Math.random()) : Infinity;
         this.#next = wakeAfter(Math.min(this.#timeLeft() / 3, maxDelay), () => this.#extend());
     }
 

@@ -8,7 +8,6 @@ import { EventKind, FOREIGN_HOLDER, Input, RECORD_HOLDER } from "../base/constan
 import {
     type AcquireError,
     ContendedError,
-    DeadlineExceededError,
     QuarantinedError,
     TooLateError,
     type Vote,
@@ -48,8 +47,6 @@ export class Acquisition implements Waiter {
      * Set while a failed acquire waits for its releases. Calling it rejects the caller's promise.
      */
     #afterCleanup: (() => void) | undefined;
-    /** The reason for a cancellation that the caller's signal has not caused. */
-    #cancellation: AcquireError | undefined;
 
     constructor(hold: Hold, call: Call, attempts: Attempts) {
         this.hold = hold;
@@ -102,21 +99,6 @@ export class Acquisition implements Waiter {
         }
     }
 
-    /**
-     * Cancels the call instead of repeating a postponed attempt too late. The nodes may have
-     * forgotten a job's run by then, and the job would run twice.
-     */
-    cancelIfTooLate(): void {
-        if (!this.attempts.isTooLate) return;
-
-        const { label, sender } = this.hold;
-        const reason = "a node has just restarted, and counts again too late for the job's `keep`";
-        this.#cancellation = new DeadlineExceededError(
-            `${quoted(label)} was not locked: ${reason}`,
-        );
-        sender.input(Input.Release);
-    }
-
     /** Tells the module which nodes can notify this waiter. */
     listen(): void {
         const { sender, context } = this.hold;
@@ -149,9 +131,7 @@ export class Acquisition implements Waiter {
                 attempts.cancel();
                 // Reject only after the releases: the caller may exit, or try to acquire again.
                 this.#afterCleanup = () =>
-                    this.#stopListening().reject(
-                        this.#cancellation ?? this.#call.options.signal?.reason,
-                    );
+                    this.#stopListening().reject(this.#call.options.signal?.reason);
                 return;
         }
 

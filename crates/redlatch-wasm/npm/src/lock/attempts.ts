@@ -3,7 +3,7 @@
 //
 // The state machine knows nothing of slots: it starts a retry when its timer fires. So this class
 // delays the timer until a slot is free.
-import { Lane, SlotUse, WAIT } from "../base/constants.js";
+import { Lane, RESTART_GRACE, SlotUse, WAIT } from "../base/constants.js";
 import type { Vote } from "../base/error.js";
 import type { Admission, Slot, Window } from "../quorum/window.js";
 import type { Call } from "./call.js";
@@ -24,8 +24,6 @@ export class Attempts {
     /** The callback of a timer that has fired, but is held back until a slot is free. */
     #delayedWake: (() => void) | undefined;
     #isOver = false;
-    /** Until when a postponed attempt may be repeated. */
-    #repeatBy = Infinity;
 
     /** Takes over the slot for the first attempt. */
     constructor(call: Call, slot: Slot, wait: number) {
@@ -66,17 +64,8 @@ export class Attempts {
 
         // The repetition may overrun the wait, and must not skip the queue for that reason: all
         // postponed attempts are due together.
-        const { context, extras } = this.#call;
-        const now = context.clock.performance();
-        this.#deadline = Math.max(this.#deadline, now + WAIT);
-        this.#repeatBy = Math.max(extras.beginBy ?? 0, now + (extras.maxPostponement ?? Infinity));
-    }
-
-    /** Whether a postponed attempt is yet to be repeated, although its time has passed. */
-    get isTooLate(): boolean {
-        if (this.#isOver || this.#begunAt !== undefined) return false;
-
-        return this.#call.context.clock.performance() > this.#repeatBy;
+        const now = this.#call.context.clock.performance();
+        this.#deadline = Math.max(this.#deadline, now + WAIT) + RESTART_GRACE;
     }
 
     /**

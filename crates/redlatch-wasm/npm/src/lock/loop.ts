@@ -99,10 +99,7 @@ export class LockLoop implements Output {
         const { context, lifetime } = this.hold;
         clearTimeout(lifetime.timer);
 
-        const wake = (): void => {
-            this.acquisition?.cancelIfTooLate();
-            this.hold.wake();
-        };
+        const wake = (): void => this.hold.wake();
         lifetime.timer = context.platform.wakeAfter(ms, () =>
             this.acquisition ? this.acquisition.attempts.pace(wake) : wake(),
         );
@@ -127,7 +124,12 @@ export class LockLoop implements Output {
 
         if (!isOver) {
             const shouldAbandon = isQuiet && hold.context.platform.skipsLateReleases;
-            if (!shouldAbandon) return keepProcess(hold.lifetime.timer, hold.isAwaited);
+            // A program that ends without a release must still delete the keys that its lost lock
+            // keeps (R23), or they could block other clients for a ttl.
+            const keepsKeys =
+                !isQuiet && !hold.isHeld && hold.loss !== undefined && !hold.sender.hasReleased;
+            if (!shouldAbandon)
+                return keepProcess(hold.lifetime.timer, hold.isAwaited || keepsKeys);
             hold.sender.input(Input.Forget);
         }
 

@@ -1,9 +1,13 @@
 // Feeds a `ServerWatch` from the connections of an ioredis client, which reconnects on its own
 // schedule. This file uses private parts of `Redis.js` and `redis/event_handler.js`, which are the
 // same in ioredis 4.31 to 6.2.
+import { sleep } from "../base/clock.js";
 import { timeoutError } from "../base/node-error.js";
 import type { Reconnect } from "./reconnect.js";
 import { ServerWatch, forward } from "./server-watch.js";
+
+/** How long the ready check may sleep while a client has locks. */
+const MAX_READY_SLEEP_MS = 500;
 
 // biome-ignore lint/suspicious/noExplicitAny: a client of any version, with its private parts
 type Ioredis = any;
@@ -30,9 +34,15 @@ export class IoredisWatch extends ServerWatch {
         this.#client = client;
         this.#commands = commands;
 
-        client.on("connect", () => this.read());
+        client.on("connect", () => {
+            this.read();
+            void this.#limitReadyCheck(client.stream);
+        });
         client.on("ready", () => this.read());
-        client.on("close", () => this.#withdraw());
+        client.on("close", () => {
+            this.noteClose();
+            this.#withdraw();
+        });
     }
 
     /**
@@ -51,6 +61,29 @@ export class IoredisWatch extends ServerWatch {
             this.noteConnection();
         }
         super.read();
+    }
+
+    /**
+     * Keeps a holder from sleeping through the grace. While a server loads its data, the ready
+     * check sleeps for the server's estimate, up to 10 s (`_readyCheck` in `Redis.js`), and
+     * renewals wait with it. Only a new connection ends that sleep. The application's commands stay
+     * queued.
+     */
+    async #limitReadyCheck(stream: unknown): Promise<void> {
+        const client = this.#client;
+        do {
+            await sleep(MAX_READY_SLEEP_MS);
+            if (client.status !== "connect" || client.stream !== stream) return;
+        } while (client.commandQueue.length > 0);
+
+        const wouldReconnect = () => typeof client.options.retryStrategy?.(1) === "number";
+        // With no retries, ioredis would fail its queued commands when the connection closes.
+        if (client.options.maxRetriesPerRequest === 0) return;
+        if (this.followers.size === 0 || client.manuallyClosing || !wouldReconnect()) return;
+
+        // Reset the backoff, as ioredis does when a connection becomes ready.
+        client.retryAttempts = 0;
+        client.disconnect(true);
     }
 
     /**

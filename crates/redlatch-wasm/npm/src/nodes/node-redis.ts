@@ -21,8 +21,8 @@ type NodeRedisRouter = { masters: unknown } | { commandOptions: unknown };
  * Creates a node from a connected client, pool, cluster or Sentinel client of node-redis.
  *
  * Only the node of a plain client notices a restart of the server, with two `INFO` commands on each
- * connection. A holder learns of the restart only when node-redis has reconnected, and has a second
- * to stop. So let `socket.reconnectStrategy` return at most 250 ms.
+ * connection. A holder learns of the restart only when node-redis has reconnected. By default, that
+ * takes up to 2.2 s of the 6 s for which rivals wait.
  *
  * Set `pingInterval: 30_000` to notice a dead connection, and listen for `error`, or the process
  * exits. After a failover, close the client and reconnect. In a cluster, node-redis 5 does not
@@ -107,6 +107,7 @@ function watchOf(client: any): ServerWatch | undefined {
     // node-redis 6.4 writes queued commands with its handshake, and can resolve them before it
     // emits `ready`. The vote of a restarted server would then count with the previous `INFO`.
     owner.on("connect", () => watch.noteConnection());
+    owner.on("reconnecting", () => watch.noteClose());
     owner.on("ready", () => {
         if (isConnected(owner)) watch.read();
     });

@@ -3,12 +3,8 @@
 // file's Rust counterpart.
 import { codeOf, nodeError, sendError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
-import { textOf } from "../base/text.js";
-import type { Follower, ServerInfo, WatchedServer } from "../base/watched.js";
+import { SECTIONS, ServerHistory } from "./server-history.js";
 import { afterReplay } from "./shared.js";
-
-/** Redis 6.2 takes only one section in each command. */
-const SECTIONS = ["server", "persistence"];
 
 /** The errors of `INFO` that do not show whether the node allows the command. */
 const TRANSIENT = /^(BUSY|LOADING|NOAUTH)\b|timed out|in time|offline|client (is|has) closed/i;
@@ -36,22 +32,27 @@ interface Query {
  */
 type Refusal = "none" | "suspected" | "tested" | "final";
 
-export class ServerWatch implements WatchedServer {
-    latest: ServerInfo | undefined;
-    previous: ServerInfo | undefined;
-    connections = 0;
-    readonly hasSentinels: boolean;
-    readonly followers = new Set<Follower>();
-    isWanted = false;
+export class ServerWatch extends ServerHistory {
     readonly #send: SendOnce;
     /** The query of the current connection. */
     #query: Query | undefined;
     #refusal: Refusal = "none";
-    #isLoading = false;
+    /** Whether `INFO` gets a second chance: one broken connection may be a coincidence. */
+    #mayAskAgain = true;
+    /** Whether a connection has worked since the last one has closed. */
+    #wasConnected = true;
+    /** Whether the current query has shown that the server is loading. */
+    #wasLoading = false;
 
     constructor(send: SendOnce, hasSentinels: boolean) {
+        super(hasSentinels);
         this.#send = send;
-        this.hasSentinels = hasSentinels;
+    }
+
+    /** Records that a connection has closed, or an attempt to connect has failed. */
+    noteClose(): void {
+        if (!this.#wasConnected) this.failures += 1;
+        this.#wasConnected = false;
     }
 
     /** Records that the node has a new connection. */
@@ -66,6 +67,8 @@ export class ServerWatch implements WatchedServer {
 
     /** Sends `INFO`, unless the current connection has done so. It must be ready for commands. */
     read(): void {
+        // Before the first lock, no reply to `INFO` shows that the connection works.
+        if (!this.isWanted) this.#wasConnected = true;
         if (this.#query || !this.isWanted || this.#refusal !== "none") return;
 
         const query = { replies: [] } as unknown as Query;
@@ -78,12 +81,18 @@ export class ServerWatch implements WatchedServer {
 
     /** Records that the node has run a command other than `INFO`. */
     noteServed(): void {
-        if (this.#refusal !== "none") this.#refusal = "final";
+        if (this.#refusal === "tested" && this.#mayAskAgain) {
+            this.#refusal = "none";
+            this.#mayAskAgain = false;
+        } else if (this.#refusal !== "none") {
+            this.#refusal = "final";
+        }
 
         // Read `INFO` again after the loading. Otherwise each new client of this connection would
-        // take the server for one that has just become available, and wait for the grace.
-        if (this.#isLoading && !this.#query?.pending) {
-            this.#isLoading = false;
+        // take the server for one that has just become available, and wait for the grace. And only
+        // now does the server show its append-only file.
+        if (this.#wasLoading && !this.#query?.pending) {
+            this.#wasLoading = false;
             this.#query = undefined;
         }
     }
@@ -136,16 +145,15 @@ export class ServerWatch implements WatchedServer {
         query.pending = undefined;
         query.resolve(error);
 
-        if (!error) this.#record(textOf(replies[0]), textOf(replies[1]));
-        else if (TRANSIENT.test(error.message)) this.#query = undefined;
-        else if (!this.latest) this.#refusal = "suspected";
-    }
-
-    #record(server: string, persistence: string): void {
-        this.previous = this.latest;
-        this.latest = { server, persistence, readAt: performance.now() };
-        this.#isLoading = /^loading:1/m.test(persistence);
-        for (const follower of this.followers) follower.update();
+        const text = error?.message ?? "";
+        if (this.record(replies)) {
+            this.#wasConnected = true;
+            this.#wasLoading = this.isLoading;
+        } else if (TRANSIENT.test(text)) {
+            this.#query = undefined;
+        } else if (!this.latest) {
+            this.#refusal = "suspected";
+        }
     }
 }
 

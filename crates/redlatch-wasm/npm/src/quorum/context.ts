@@ -30,7 +30,7 @@ export interface Context {
     hasTwins: boolean;
     /** The restart guard in ms, or 0 if it is off. */
     readonly restartGuard: number;
-    /** Unset under the restart guard, which covers restarts (R23), and in Workers. */
+    /** Unset under the restart guard, which covers restarts (R23). */
     readonly restarts: Restarts | undefined;
     /** A pool of wasm objects for recipes, because Workers garbage-collect them late or never. */
     readonly idleCores: Core[];
@@ -63,6 +63,14 @@ export interface Context {
     readonly id: Uint8Array;
 }
 
+/**
+ * Returns how long a call has waited `since` then. A grace after a restart does not count (R23).
+ */
+export function waitedSince({ clock, core }: Context, since: number): number {
+    const elapsed = clock.performance() - since;
+    return elapsed - core.postponement(elapsed);
+}
+
 /** Creates the context. Needs the module and randomness, which a Worker has only in a request. */
 export function createContext(
     nodes: readonly Node[],
@@ -88,7 +96,6 @@ export function createContext(
     const peers = nodes.map((node, index) =>
         peerOf(core, clock, node, names[index] as string, keyPrefix),
     );
-    const followsRestarts = !restartGuard && !hasIsolatedRequests();
 
     return {
         core,
@@ -98,7 +105,7 @@ export function createContext(
         registers: !(acceptOtherNodes || isHttp || hasIsolatedRequests()),
         hasTwins: !acceptOtherNodes && new Set(addresses).size < addresses.length,
         restartGuard: restartGuard ?? 0,
-        restarts: followsRestarts ? new Restarts(core, peers) : undefined,
+        restarts: restartGuard ? undefined : new Restarts(core, peers),
         // wasm-bindgen frees an object through a `FinalizationRegistry`, which workerd lacks before
         // the compatibility date 2025-05-05 (flag `enable_weak_ref`). Without this pool, each call
         // of a recipe would leak an object.

@@ -26,10 +26,10 @@ export class Lines {
     }
 
     /**
-     * Waits in an existing line, until `wait` ms have passed or the signal aborts. Resolves to
-     * `true` if the caller has reached the head.
+     * Waits in an existing line, until no time is `left` or the signal aborts. Resolves to `true`
+     * if the caller has reached the head.
      */
-    enter(key: string, wait: number, signal: Signal | undefined): Promise<boolean> {
+    enter(key: string, left: () => number, signal: Signal | undefined): Promise<boolean> {
         const line = ((this.#lines.get(key) as Line).behind ??= new Set());
         return new Promise((resolve) => {
             const proceed = (isFirst = false): void => {
@@ -38,7 +38,12 @@ export class Lines {
                 forget();
                 resolve(isFirst);
             };
-            const timer = wakeAfter(wait, proceed);
+            const check = (): void => {
+                const ms = left();
+                if (ms >= 1) timer = wakeAfter(ms, check);
+                else proceed();
+            };
+            let timer = wakeAfter(left(), check);
             const forget = onAbort(signal, proceed);
 
             line.add(proceed);

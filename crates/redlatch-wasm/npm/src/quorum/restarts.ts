@@ -1,7 +1,10 @@
 // Tells a client's module which servers are behind its nodes (R23). Clients may share a node's
 // connection, and so its `ServerWatch`. A client follows the watches only while it has locks, so
 // that they do not keep it in memory, and catches up at its next lock.
-import { RESTART_GRACE } from "../base/constants.js";
+//
+// In a Worker, no invocation may act for another. So a client only catches up before each vote, and
+// each holder renews when its own socket has closed: see `Sender.renewIfDisconnected`.
+import { hasIsolatedRequests } from "../base/runtime.js";
 import { encodeOne } from "../base/text.js";
 import type { Core } from "../base/wasm.js";
 import type { Follower, ServerInfo, WatchedServer } from "../base/watched.js";
@@ -11,15 +14,25 @@ export class Restarts {
     /** Called after a restart, for holders that the module does not renew. */
     readonly listeners = new Set<() => void>();
     readonly #followers: NodeFollower[] = [];
+    /** In a Worker, the follower of each node. */
+    readonly #isolated: (NodeFollower | undefined)[] = [];
     #locks = 0;
 
     constructor(core: Core, nodes: readonly Peer[]) {
+        const isIsolated = hasIsolatedRequests();
         for (const [node, { health }] of nodes.entries()) {
-            if (!health?.watch) continue;
+            if (!health?.watch || (isIsolated && !health.connection)) continue;
 
             health.watch.isWanted = true;
-            this.#followers.push(new NodeFollower(core, node, health.watch, this.listeners));
+            const follower = new NodeFollower(core, node, health.watch, this.listeners);
+            if (isIsolated) this.#isolated[node] = follower;
+            else this.#followers.push(follower);
         }
+    }
+
+    /** Call this before the module gets a reply of `node`. */
+    beforeVote(node: number): void {
+        this.#isolated[node]?.catchUp();
     }
 
     /** Records that the module has opened a lock, which has not sent a command yet. */
@@ -53,15 +66,9 @@ class NodeFollower implements Follower {
     ) {}
 
     update(): void {
-        const { latest, previous } = this.watch;
-        if (!latest || latest === this.#noted) return;
+        if (!this.catchUp()) return;
 
-        // A new client also learns of a restart that its connection has just seen. After the grace
-        // it does not, or each client of a program that makes one per request would wait a second.
-        const isRecent = performance.now() < latest.readAt + RESTART_GRACE;
-        if (!this.#noted && previous && isRecent) this.#note(previous);
-
-        if (!this.#note(latest)) return;
+        this.core.handle_restart(this.node);
         for (const listener of this.listeners) listener();
     }
 
@@ -73,15 +80,23 @@ class NodeFollower implements Follower {
         return this.core.reconnect_delay(this.node);
     }
 
-    /** Returns `true` if the node has restarted. */
-    #note(info: ServerInfo): boolean {
-        this.#noted = info;
+    /** Passes the latest replies to the module. Returns `true` if the node may have restarted. */
+    catchUp(): boolean {
+        const { latest, hasSentinels } = this.watch;
+        if (!latest || latest === this.#noted) return false;
+        this.#noted = latest;
+
+        const unset = -1;
+        const now = performance.now();
+        const { server, persistence, readAt, failures = unset, restartedAt } = latest;
         return this.core.note_server(
             this.node,
-            encodeOne(info.server),
-            encodeOne(info.persistence),
-            performance.now() - info.readAt,
-            this.watch.hasSentinels,
+            encodeOne(server),
+            encodeOne(persistence),
+            now - readAt,
+            failures,
+            restartedAt === undefined ? unset : now - restartedAt,
+            hasSentinels,
         );
     }
 }

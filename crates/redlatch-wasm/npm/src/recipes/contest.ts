@@ -80,6 +80,7 @@ export async function compete(entry: Entry): Promise<Lock | Skipped> {
     const { clock } = context;
     const since = clock.performance();
 
+    let sentAt = since;
     let result = await attempt(entry, since, {});
     if (result instanceof Lock) return result;
 
@@ -94,11 +95,15 @@ export async function compete(entry: Entry): Promise<Lock | Skipped> {
             for (const token of failedExtensions) contest.contest_failed_extension(encode(token));
 
             const failure = error instanceof LostError ? Failure.Outage : failureOf(context, error);
-            contest.contest_failure(failure);
+            contest.contest_failure(
+                failure,
+                context.core.postponement(clock.performance() - sentAt),
+            );
 
             const next = await watch(entry, contest, result);
             if (typeof next === "string") return next;
 
+            sentAt = clock.performance();
             result = await attempt(entry, since, { isRetry: true, otherRequests: next });
         }
         return result;
@@ -117,19 +122,17 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
             ...extras,
             singleAttempt: "repeatAfterSplitVote",
             kind: isClaim ? "claim" : "renewed",
-            // Limit the wait for a slot. The nodes remember a run only for `keep`, so an attempt
-            // that began later would repeat the job. Set the deadline halfway between `wait` and
-            // `keep`. The time that remains until `keep` is a margin, because this replica may
-            // itself have started late.
-            beginBy: since + (keep + options.wait) / 2,
-            // A majority has accepted a postponed attempt, so any other run begins after it.
-            maxPostponement: keep / 2,
+            beginBy: since + context.core.begin_within(keep, options.wait),
+            keepOfAttempt: keep,
             maxOutage: since + outageWait - context.clock.performance(),
         });
     } catch (error) {
         if (!(error instanceof AcquireError) || error instanceof OverloadedError) throw error;
-        // Only a postponed attempt that is too late fails before any vote is reported.
-        if (error instanceof DeadlineExceededError && error.votes.length === 0) throw error;
+        // The nodes may have forgotten another replica's run by now: see `once::of_run`.
+        if (error instanceof DeadlineExceededError) {
+            const reason = "a node has just restarted, and counts again too late for its `keep`";
+            throw new DeadlineExceededError(`job ${quoted([name])} was not run: ${reason}`);
+        }
 
         // Let the failed attempt's releases go out before the next command, which reads the lock.
         // If they shared a request, even a single job would need the proxy's `/pipeline` path.

@@ -24,7 +24,7 @@ import { type Work, workAndRelease, workOf } from "../client/work.js";
 import type { Extras } from "../lock/call.js";
 import type { Lock } from "../lock/lock.js";
 import { Query, queryAll } from "../peers/query.js";
-import type { Context } from "../quorum/context.js";
+import { type Context, waitedSince } from "../quorum/context.js";
 import { noteSpentBudget } from "../quorum/votes.js";
 import {
     FOREVER,
@@ -113,7 +113,11 @@ export class Semaphore {
         if (wait > 0 && !hasIsolatedRequests()) {
             mustLeaveLine =
                 lines.tryEnter(line, maxSearches) ||
-                (await lines.enter(line, wait, options.signal));
+                (await lines.enter(
+                    line,
+                    () => wait - waitedSince(context, arrival),
+                    options.signal,
+                ));
         }
 
         const compare = this.#compareIfDue.bind(this, context);
@@ -412,7 +416,7 @@ class Search {
     }
 
     #elapsed(): number {
-        return this.#since === undefined ? 0 : this.context.clock.performance() - this.#since;
+        return this.#since === undefined ? 0 : Math.max(waitedSince(this.context, this.#since), 0);
     }
 }
 

@@ -179,12 +179,9 @@ impl Redlatch {
             .with_extra_requests(extra.unwrap_or(0))
             .watching(needs_life);
 
-        // Limit how long an attempt may wait for an admission slot. Another replica's done mark
-        // expires after `keep`, so an attempt that begins later would repeat the job. Allow only
-        // half of `keep` plus half of `wait`, because this replica may have started late, when part
-        // of the mark's lifetime had already passed.
         let begun_at = inner.runtime.steady();
-        let begin_by = begun_at.saturating_add(keep.ttl / 2 + wait.unwrap_or_default() / 2);
+        let begin_by =
+            begun_at.saturating_add(once::begin_within(keep.ttl, wait.unwrap_or_default()));
 
         let mut lane = Lane::First;
         let mut last_error = Error::Closed;
@@ -199,11 +196,13 @@ impl Redlatch {
                     let slot = self.admit(lane, &name, &left, begin_by).await?;
                     lane = Lane::Retry;
 
-                    let claim = self
-                        .start_in(slot, name.clone(), &options.for_claim(Duration::ZERO), spent)
-                        .await;
+                    let sent_at = inner.runtime.steady();
+                    let for_claim = options.for_claim(keep.ttl, Duration::ZERO, Duration::MAX);
+                    let claim = self.start_in(slot, name.clone(), &for_claim, spent).await;
                     let guard = match claim {
                         Ok(claim) => self.prolong(claim, &options, &mut contest).await,
+                        // The nodes may have forgotten another replica's run by now.
+                        Err(error @ Error::DeadlineExceeded { .. }) => return Err(error),
                         Err(error) => Err(error),
                     };
 
@@ -211,6 +210,7 @@ impl Redlatch {
                         Ok(guard) => return Ok(Outcome::Ran(guard)),
                         Err(error) => last_error = error,
                     }
+                    contest.handle_postponement(inner.postponement(sent_at));
                     contest.handle_failure(inner.now(), last_error.failure());
                 }
                 Step::Look { after, nodes } => {

@@ -98,7 +98,7 @@ impl Semaphore {
         self.compare_permits();
 
         let since = inner.runtime.steady().saturating_sub(slot.outage);
-        let elapsed = || inner.runtime.steady().saturating_sub(since);
+        let elapsed = || inner.runtime.steady().saturating_sub(since + inner.postponement(since));
 
         let first_slot = &Cell::new(Some(slot));
         let acquire = |permit, options: Options, max_requests| async move {

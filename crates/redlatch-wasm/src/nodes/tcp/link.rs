@@ -21,6 +21,7 @@ use wasm_bindgen::JsValue;
 use wasm_bindgen_futures::spawn_local;
 
 use super::advice::{self, Step};
+use super::history::History;
 use super::socket::Socket;
 use crate::invocation::steady;
 use crate::nodes::timer::{OnDrop, within};
@@ -70,6 +71,9 @@ pub(super) struct Link {
     number: u64,
     server: Rc<Server>,
     binding: Option<JsValue>,
+    history: Rc<History>,
+    /// Whether `INFO` was written ahead of the commands (R23).
+    has_queried: Cell<bool>,
     socket: Socket,
     /// The first connection step in which commands may be written: `Auth` pipelines them behind the
     /// authentication, and `Reply` holds them back until it has succeeded.
@@ -107,6 +111,7 @@ impl Link {
     pub(super) fn open(
         server: Rc<Server>,
         binding: Option<JsValue>,
+        history: Rc<History>,
         old: Option<&Rc<Self>>,
     ) -> Result<Self, NodeError> {
         static OPENED: AtomicU64 = AtomicU64::new(0);
@@ -125,6 +130,8 @@ impl Link {
             number: OPENED.fetch_add(1, Ordering::Relaxed),
             server,
             binding,
+            history,
+            has_queried: Cell::new(false),
             socket,
             writes_from: if awaits_auth { Step::Reply } else { Step::Auth },
             step: Cell::new(Step::Connection),
@@ -327,7 +334,8 @@ impl Link {
     /// Returns `None` if the next command gets another link.
     pub(super) fn progress(&self) -> Option<Progress> {
         let silence = steady().saturating_sub(self.replied_at.get());
-        (self.takes.get() == Takes::All).then_some(Progress { connection: self.number, silence })
+        let is_open = self.takes.get() == Takes::All && !self.socket.is_stale();
+        is_open.then_some(Progress { connection: self.number, silence })
     }
 
     /// Connects if necessary, and reads replies until all commands have completed.
@@ -337,6 +345,9 @@ impl Link {
             let is_retired = self.takes.get() == Takes::Nothing;
             if self.step.get() != Step::Reply && !is_retired {
                 self.failed_at.get_or_init(steady);
+            }
+            if self.replied_at.get().is_zero() && !is_retired && !error.is_denied() {
+                self.history.note_failure(self.has_queried.get());
             }
 
             self.takes.set(Takes::Nothing);
@@ -363,6 +374,14 @@ impl Link {
                 self.failed_at.get_or_init(steady);
             }
             self.step.set(Step::Reply);
+        }
+
+        if self.has_queried.get() && self.replied_at.get().is_zero() {
+            let (server, persistence) = (self.next_frame().await?, self.next_frame().await?);
+            self.replied_at.set(steady());
+            if self.refusal.get().is_none() {
+                self.history.note_replies(&server, &persistence);
+            }
         }
 
         while !self.commands.borrow().is_empty() {
@@ -425,8 +444,13 @@ impl Link {
         Ok(None)
     }
 
-    /// Writes `bytes`, followed by the queued commands in the same write.
+    /// Writes `bytes`, followed by `INFO` and the queued commands in the same write.
     fn write_held_back(&self, mut bytes: Vec<u8>) {
+        if let Some(query) = self.history.query() {
+            self.has_queried.set(true);
+            bytes.extend(query);
+        }
+
         // Drop commands that their callers have abandoned, except releases, which are still useful.
         let mut commands = self.commands.borrow_mut();
         commands.retain(|it| it.purpose == Purpose::Release || !it.is_abandoned());

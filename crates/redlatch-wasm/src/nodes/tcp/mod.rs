@@ -2,6 +2,7 @@
 //! does the same.
 
 mod advice;
+mod history;
 mod link;
 mod socket;
 
@@ -9,11 +10,13 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
+use redlatch_core::ServerStart;
 use redlatch_core::internal::Server;
 use redlatch_core::internal::address;
 use redlatch_types::{Error, InvalidInput};
 use wasm_bindgen::JsValue;
 
+use self::history::History;
 use self::link::Link;
 use super::http::get;
 use super::{Node, NodeError, Progress, Purpose, ReplyFuture, Value};
@@ -31,6 +34,7 @@ pub struct Tcp {
     server: Rc<Server>,
     binding: Option<JsValue>,
     previous: Rc<Hint>,
+    history: Rc<History>,
 }
 
 impl fmt::Debug for Tcp {
@@ -58,7 +62,9 @@ impl Tcp {
             address::Error::Invalid(reason) => InvalidInput::Options(reason),
             address::Error::TwoDatabases(error) => InvalidInput::TwoDatabases { keep: error.used },
         })?;
-        Ok(Self { server: Rc::new(server), binding: None, previous: Rc::default() })
+        let history =
+            History::of(&format!("{}@{}", server.user().escape_ascii(), server.node.address));
+        Ok(Self { server: Rc::new(server), binding: None, previous: Rc::default(), history })
     }
 
     /// Connects through a VPC or service binding, such as `env.service("VPC")?`, to reach a private
@@ -121,7 +127,8 @@ impl Tcp {
             links.swap_remove(index);
         }
 
-        let link = Rc::new(Link::open(self.server.clone(), self.binding.clone(), old.as_ref())?);
+        let (server, binding) = (self.server.clone(), self.binding.clone());
+        let link = Rc::new(Link::open(server, binding, self.history.clone(), old.as_ref())?);
         links.push(link.clone());
         Ok(link)
     }
@@ -147,6 +154,10 @@ impl Node for Tcp {
 
     fn progress(&self) -> Option<Progress> {
         self.known_link(&Invocation::current(&self.previous))?.1.progress()
+    }
+
+    fn watch_server(&self) -> Option<ServerStart> {
+        self.history.watch()
     }
 
     fn name(&self) -> Option<String> {

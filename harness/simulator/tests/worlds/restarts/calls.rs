@@ -13,15 +13,15 @@ use redlatch_core::internal::recipes::once::{self, Contest};
 use redlatch_core::internal::recipes::revoke::{RevocationEnd, Survey};
 use redlatch_core::internal::recipes::{Failure, semaphore};
 use redlatch_core::{
-    Cause, Config, Event, Instant, Lease, NodeId, NodeSet, Op, Proposal, Renewal, Retry, Session,
-    Token, Ttl,
+    Cause, Config, Event, Instant, Lease, Loss, NodeId, NodeSet, Op, Proposal, Renewal, Retry,
+    Session, Token, Ttl,
 };
 use redlatch_node::Value;
 use redlatch_node::internal::is_reservation;
 use redlatch_simulator::internal::Dice;
 
 use super::plan::{Bug, Call, Kind, NAME, Plan, SECOND};
-use super::world::{Own, World, encode, wire};
+use super::world::{Lock, Own, World, encode, wire};
 use crate::kernel::{EPOCH_MS, MS, lend};
 
 const KEEP: Duration = Duration::from_hours(1);
@@ -60,6 +60,10 @@ pub(super) struct Tenure {
     /// From the grant to the release or the loss.
     pub(super) lease: Range<u64>,
     pub(super) stopped_at: u64,
+    /// Until when the nodes had promised to keep the keys.
+    pub(super) promised_until: u64,
+    /// Whether a rejected lock has deleted a key that it still had, while its work was stopping.
+    pub(super) has_released_early: bool,
     pub(super) is_warned: bool,
     /// When the last successful extension was sent.
     pub(super) extended_from: u64,
@@ -197,6 +201,7 @@ impl Caller<'_> {
 
     async fn work_and_mark(&mut self, lock: usize) -> End {
         if self.work(lock).await == End::Lost {
+            self.release(lock);
             return End::Lost;
         }
         let (finished_at, quorum) = (self.instant(), self.world.borrow().quorum);
@@ -266,8 +271,9 @@ impl Caller<'_> {
 
         if plan.bug == Some(Bug::FailsInGrace) {
             self.sleep(Duration::from_millis(100)).await;
-            let lock = &self.world.borrow().locks[lock];
-            if lock.session.is_waiting() && lock.event.is_none() {
+            let is_postponed = |it: &Lock| it.session.is_waiting() && it.event.is_none();
+            if is_postponed(&self.world.borrow().locks[lock]) {
+                self.release(lock);
                 return Err(End::Failed(Cause::NoQuorum));
             }
         }
@@ -300,17 +306,40 @@ impl Caller<'_> {
         let is_lost = self.within(self.call.work, |world| lease(world).is_none()).await;
         let lease = granted_at..self.now();
         let name = self.world.borrow().locks[lock].name.clone();
+        let mut has_released_early = false;
         if is_lost {
-            self.sleep(Duration::from_nanos(self.call.stop)).await;
+            let is_rejected =
+                self.world.borrow().locks[lock].session.loss() == Some(Loss::Rejected);
+            if self.world.borrow().plan.bug == Some(Bug::ReleasesEarly) {
+                self.release(lock);
+            }
+
+            let is_released = |world: &World<'_>| world.locks[lock].released_at.is_some();
+            if self.within(self.call.stop, is_released).await
+                && self.now() < lease.end + self.call.stop
+            {
+                has_released_early =
+                    is_rejected && self.world.borrow().has_promised_key(lock, token);
+            }
+            self.sleep(Duration::from_nanos(lease.end + self.call.stop - self.now())).await;
         }
 
-        let extended_from = self.world.borrow().locks[lock].extended_from;
+        let Lock { extended_from, promised_until, .. } = self.world.borrow().locks[lock];
         let (fence, stopped_at) = (fence.expect("a fence").get(), self.now());
         if is_lost && !token.is_shared() && self.world.borrow().plan.bug == Some(Bug::RewritesKey) {
             let (nodes, ttl) = (self.config().quorum().nodes(), self.config().ttl());
             self.query(nodes, encode(&name, &Op::Repair { token, ttl })).await;
         }
-        self.tenure = Some(Tenure { name, fence, lease, stopped_at, is_warned, extended_from });
+        self.tenure = Some(Tenure {
+            name,
+            fence,
+            lease,
+            stopped_at,
+            promised_until,
+            has_released_early,
+            is_warned,
+            extended_from,
+        });
         if is_lost { End::Lost } else { End::Finished }
     }
 
@@ -373,10 +402,10 @@ impl Caller<'_> {
     fn config(&self) -> Config {
         let World { quorum, plan, .. } = *self.world.borrow();
         let config = Config::new(quorum, Ttl::from_millis(self.call.ttl / MS).expect("a ttl"));
-        let timeout = Duration::from_nanos(plan.node_timeout);
+        let timeout = Duration::from_nanos(plan.node_timeout.min(self.call.ttl * 2 / 5));
         let config = config.and_then(|it| it.with_node_timeout(timeout)).expect("legal times");
 
-        let config = config.with_retry(Retry::never());
+        let config = config.with_retry(Retry::never()).running_work();
         if self.call.renews { config.with_renewal(Renewal::up_to(Duration::MAX)) } else { config }
     }
 

@@ -18,7 +18,8 @@ use std::sync::LazyLock;
 use redlatch_core::{Cause, Retry};
 
 use self::calls::{End, Outcome, Tenure};
-use self::plan::{Bug, Call, Crash, Kind, MAX_STOP, Plan, SECOND};
+use self::plan::{Bug, Call, Crash, Kind, PROMPT_STOP, Plan, SECOND};
+use self::world::GRACE;
 use crate::kernel::MS;
 use crate::seed::seeds;
 
@@ -38,8 +39,23 @@ enum Promise {
     /// One of three or more nodes restarts. A contender hears the other nodes, and comes while it
     /// has that node in doubt.
     Veto,
-    /// The holder is connected and renews, and the contender can know of each restart.
+    /// The contender can know of each restart, and the holder's work ends within the grace.
     Grace,
+    /// The contender can know of each restart. The holder is connected, renews, and stops promptly.
+    EarlyRenewal,
+}
+
+/// Why a plan does harm only with the rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Trace {
+    /// The two calls overlap without the rule too, but a revocation excuses them there.
+    Revocation,
+    /// The holder has learnt of a loss that it would have missed, and takes so long to stop that
+    /// its work lasts longer than it would have.
+    StopOutlastsWork,
+    /// A call was granted at another time, or got another permit, and has met a fault or a rival
+    /// outside the promises.
+    Delay,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,7 +83,10 @@ fn no_second_holder_comes_where_the_rule_promises_that() {
 
     // Check that the plans put the promises to the test.
     println!("without the rule, of {SEEDS} plans: {cured:?}");
-    assert_eq!(Vec::from_iter(cured.into_keys()), [Promise::Veto, Promise::Grace]);
+    assert_eq!(
+        Vec::from_iter(cured.into_keys()),
+        [Promise::Veto, Promise::Grace, Promise::EarlyRenewal]
+    );
 }
 
 #[test]
@@ -75,8 +94,8 @@ fn each_part_of_the_rule_is_needed() {
     for (bug, promise) in [
         (Bug::NoVeto, Promise::Veto),
         (Bug::NoGrace, Promise::Grace),
-        (Bug::KeepsVote, Promise::Grace),
-        (Bug::NoEarlyRenewal, Promise::Grace),
+        (Bug::KeepsVote, Promise::EarlyRenewal),
+        (Bug::NoEarlyRenewal, Promise::EarlyRenewal),
     ] {
         assert_is_found(bug, plans(), |run| run.broken_promises(&run.plan).contains(&promise));
     }
@@ -101,20 +120,31 @@ fn fences_jobs_and_revocations_are_safe_wherever_they_are_without_the_rule() {
     }
 }
 
-/// The rule shifts calls in time, so by chance a plan can do harm only with it, or only without it.
-/// If the rule did harm itself, the first kind would be more common. This is a sign test.
+/// The rule delays calls, and a delayed call can meet a fault that it would have missed. So each
+/// plan that does harm only with the rule is traced to such a cause. No cured plan makes up for
+/// one.
 #[test]
-fn the_rule_makes_no_harm_more_common() {
+fn the_rule_does_no_harm_of_its_own() {
     use Harm::{FenceOrder, JobRunsTwice, JobSkipped, Overlap, RevocationUndone};
     for harm in [Overlap, FenceOrder, JobRunsTwice, JobSkipped, RevocationUndone] {
-        let only = |run: &Run, other: &Run| run.does(harm) && !other.does(harm);
-        let anew = RUNS.iter().filter(|(with, without)| only(with, without)).count() as f64;
-        let cured = RUNS.iter().filter(|(with, without)| only(without, with)).count() as f64;
-        let both = RUNS.iter().filter(|(a, b)| a.does(harm) && b.does(harm)).count();
-
-        println!("{harm:?}: {anew} plans only with the rule, {cured} only without, {both} in both");
-        assert!(anew - cured <= 4.0 * (anew + cured).sqrt(), "{harm:?}");
+        let mut causes = BTreeMap::<_, usize>::new();
+        for (with, without) in RUNS.iter().filter(|(a, b)| a.does(harm) && !b.does(harm)) {
+            let cause = with.trace(harm, without);
+            let cause =
+                cause.unwrap_or_else(|| panic!("{harm:?}: {with:#?}\n{:#?}", without.outcomes));
+            *causes.entry(cause).or_default() += 1;
+        }
+        println!("{harm:?} only with the rule: {causes:?}");
     }
+}
+
+#[test]
+fn a_rejected_holder_keeps_its_other_keys_until_its_work_has_stopped() {
+    let releases_early = |run: &Run| run.holders().any(|it| it.tenure.has_released_early);
+    for (with, _) in &*RUNS {
+        assert!(!releases_early(with), "{with:#?}");
+    }
+    assert_is_found(Bug::ReleasesEarly, plans(), releases_early);
 }
 
 #[test]
@@ -140,7 +170,7 @@ fn the_promises_end_where_the_rule_does() {
         let calls = vec![Call { at: 100 * MS, ..holder }, Call { client: 1, ..contender }];
         Plan { crashes, calls, leftover_until: SECOND, ..Plan::calm(0, nodes) }
     };
-    let slow = Call { stop: MAX_STOP, ..Call::WRITE };
+    let slow = Call { stop: PROMPT_STOP, ..Call::WRITE };
     let absent = Call { renews: false, ttl: 90 * SECOND, work: 80 * SECOND, ..Call::WRITE };
     let comes = |at| Call { at, ..Call::WRITE };
 
@@ -171,7 +201,7 @@ fn the_promises_end_where_the_rule_does() {
 #[test]
 fn an_early_loss_lets_no_contender_in_while_the_work_stops() {
     let crash = Crash { node: 0, at: 2 * SECOND, back_at: 3 * SECOND, loading: 0, saved_at: None };
-    let holder = Call { at: 100 * MS, work: 5 * SECOND, stop: MAX_STOP, ..Call::WRITE };
+    let holder = Call { at: 100 * MS, work: 5 * SECOND, stop: PROMPT_STOP, ..Call::WRITE };
     let calls = vec![holder, Call { client: 1, at: 3 * SECOND + 250 * MS, ..Call::WRITE }];
     let mut plan = Plan { crashes: vec![crash], calls, leftover_until: SECOND, ..Plan::calm(0, 3) };
     plan.clients[1].links[0].stall = 0..100 * SECOND;
@@ -200,6 +230,8 @@ struct Run {
 /// A call that was granted a lock.
 #[derive(Clone, Copy)]
 struct Holder<'a> {
+    /// The call's place in its plan.
+    index: usize,
     call: &'a Call,
     tenure: &'a Tenure,
 }
@@ -224,8 +256,13 @@ impl Run {
                 broken.insert(Promise::Veto);
             }
             let has_grace = first.heeds_grace(plan) && second.heeds_grace(plan);
-            if (leases_overlap || work_overlaps) && has_grace && first.watches(plan) {
+            let overlaps = has_grace && work_overlaps && granted_at < first.tenure.promised_until;
+            let mut restarts = plan.crashes.iter().filter(|it| it.back_at > first.call.at);
+            if overlaps && restarts.all(|it| granted_at < it.back_at + GRACE) {
                 broken.insert(Promise::Grace);
+            }
+            if overlaps && first.watches(plan) {
+                broken.insert(Promise::EarlyRenewal);
             }
         }
         broken
@@ -239,9 +276,7 @@ impl Run {
     fn does(&self, harm: Harm) -> bool {
         let jobs = || self.outcomes.iter().filter(|it| it.call.kind == Kind::Job);
         match harm {
-            Harm::Overlap => self.rivals().any(|(first, second)| {
-                !self.is_revoked(first) && second.tenure.lease.start < first.tenure.stopped_at
-            }),
+            Harm::Overlap => self.overlaps().next().is_some(),
             Harm::FenceOrder => self.rivals().any(|(first, second)| {
                 let min = first.tenure.fence + u64::from(second.call.kind != Kind::Read);
                 first.tenure.lease.start < second.call.at && second.tenure.fence < min
@@ -250,6 +285,54 @@ impl Run {
             Harm::JobSkipped => jobs().any(|it| self.is_baseless_skip(it)),
             Harm::RevocationUndone => self.outcomes.iter().any(|it| self.is_undone(it)),
         }
+    }
+
+    fn overlaps(&self) -> impl Iterator<Item = (Holder<'_>, Holder<'_>)> {
+        self.rivals().filter(|(first, second)| {
+            !self.is_revoked(*first) && second.tenure.lease.start < first.tenure.stopped_at
+        })
+    }
+
+    /// Explains a harm that the same plan does not do `without` the rule. Each overlap needs a
+    /// cause in its own two calls.
+    fn trace(&self, harm: Harm, without: &Self) -> Option<Trace> {
+        let twin = |holder: Holder<'_>| without.outcomes[holder.index].tenure.as_ref();
+        let is_delayed = |holder: Holder<'_>| {
+            twin(holder).is_none_or(|it| {
+                it.name != holder.tenure.name
+                    || it.lease.start.abs_diff(holder.tenure.lease.start) > 100 * MS
+            })
+        };
+        if harm != Harm::Overlap {
+            let ends_otherwise =
+                |(a, b): (&Outcome, &Outcome)| a.ended_at.abs_diff(b.ended_at) > 100 * MS;
+            return self
+                .outcomes
+                .iter()
+                .zip(&without.outcomes)
+                .any(ends_otherwise)
+                .then_some(Trace::Delay);
+        }
+
+        let trace = |(first, second): (Holder<'_>, Holder<'_>)| {
+            let works_longer =
+                twin(first).is_some_and(|it| it.stopped_at <= second.tenure.lease.start);
+            let twins = twin(first).zip(twin(second));
+            if twins.is_some_and(|(a, b)| {
+                a.name == b.name && a.lease.start < b.lease.start && b.lease.start < a.stopped_at
+            }) {
+                Some(Trace::Revocation)
+            } else if first.tenure.has_released_early {
+                None
+            } else if is_delayed(first) {
+                Some(Trace::Delay)
+            } else if works_longer {
+                Some(Trace::StopOutlastsWork)
+            } else {
+                is_delayed(second).then_some(Trace::Delay)
+            }
+        };
+        self.overlaps().map(trace).min().flatten()
     }
 
     fn is_baseless_skip(&self, skip: &Outcome) -> bool {
@@ -292,10 +375,14 @@ impl Run {
             // A call that waits for a hung node gets less validity, or reaches the end of its wait.
             let is_stalled = links.iter().any(|link| link.stalls_in(&period));
 
+            let is_wait_over =
+                u128::from(period.end - period.start) >= with.call.retry.wait().as_nanos();
+
             let is_allowed = match with.end {
                 End::Finished | End::Vetoed => true,
                 End::Failed(_) | End::Lost if meets_crash => true,
-                End::Failed(Cause::DeadlineExceeded) => is_stalled || with.call.has_deadline(),
+                End::Failed(Cause::DeadlineExceeded) => with.call.has_deadline(),
+                End::Failed(Cause::NoQuorum) if is_stalled && is_wait_over => true,
                 End::Failed(_) => stall_begins,
                 End::Lost => is_stalled && !with.call.renews,
                 End::GaveUp | End::SkippedAsRunning | End::SkippedAsDone | End::Revoked { .. } => {
@@ -307,9 +394,10 @@ impl Run {
     }
 
     fn holders(&self) -> impl Iterator<Item = Holder<'_>> {
-        self.outcomes
-            .iter()
-            .filter_map(|it| Some(Holder { call: &it.call, tenure: it.tenure.as_ref()? }))
+        let outcomes = self.outcomes.iter().enumerate();
+        outcomes.filter_map(|(index, it)| {
+            Some(Holder { index, call: &it.call, tenure: it.tenure.as_ref()? })
+        })
     }
 
     /// Returns the pairs of holders that exclude each other, in the order of their grants.
@@ -351,7 +439,9 @@ impl Holder<'_> {
     }
 
     fn watches(self, plan: &Plan) -> bool {
-        self.call.renews && self.is_connected(plan, &self.tenure.lease, |_| true)
+        let is_prompt = plan.clients[self.call.client].reconnects_after == Some(0)
+            && self.call.stop <= PROMPT_STOP;
+        self.call.renews && is_prompt && self.is_connected(plan, &self.tenure.lease, |_| true)
     }
 
     fn has_rule(self, plan: &Plan) -> bool {

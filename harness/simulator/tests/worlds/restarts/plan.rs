@@ -9,8 +9,8 @@ use redlatch_simulator::internal::Dice;
 use crate::kernel::MS;
 
 pub(super) const SECOND: u64 = 1_000 * MS;
-/// The longest time that work takes to stop after its lock is lost.
-pub(super) const MAX_STOP: u64 = 300 * MS;
+/// Work that stops within this time after its loss has ended before the grace has.
+pub(super) const PROMPT_STOP: u64 = 5 * SECOND;
 /// The lock that the calls compete for.
 pub(super) const NAME: &str = "report";
 const FIRST_CALL_AT: u64 = 100 * MS;
@@ -34,6 +34,8 @@ pub(super) struct Client {
     /// Without the rule, a client ignores `INFO`.
     pub(super) has_rule: bool,
     pub(super) listens: bool,
+    /// How much later than it should a holder reconnects. With `None`, only a command makes it.
+    pub(super) reconnects_after: Option<u64>,
     pub(super) links: Vec<Link>,
 }
 
@@ -89,6 +91,8 @@ pub(super) enum Bug {
     KeepsVote,
     /// The driver reports a restart only to locks that are not held.
     NoEarlyRenewal,
+    /// A holder that has lost its lock releases it before its work has stopped.
+    ReleasesEarly,
     /// A holder that has lost its lock writes its key again, to keep other clients out.
     RewritesKey,
     /// A node's clock is a minute behind after a restart.
@@ -107,6 +111,8 @@ impl Plan {
 
         for client in &mut plan.clients {
             (client.has_rule, client.listens) = (dice.chance(900), dice.chance(500));
+            let late = up_to(dice, &[5, 20]);
+            client.reconnects_after = dice.pick(&[Some(0), Some(0), Some(0), Some(late), None]);
             let has_stalls = dice.chance(300);
             for link in &mut client.links {
                 link.one_way = dice.between(MS / 10, 20 * MS);
@@ -128,12 +134,13 @@ impl Plan {
     /// Creates a plan without calls or faults.
     pub(super) fn calm(seed: u64, nodes: usize) -> Self {
         let links = vec![Link { one_way: MS, stall: 0..0 }; nodes];
+        let client = Client { has_rule: true, listens: false, reconnects_after: Some(0), links };
         Self {
             seed,
             nodes,
             node_timeout: 500 * MS,
             leftover_until: 0,
-            clients: vec![Client { has_rule: true, listens: false, links }; CLIENTS],
+            clients: vec![client; CLIENTS],
             crashes: Vec::new(),
             calls: Vec::new(),
             bug: None,
@@ -190,7 +197,7 @@ impl Plan {
 
         for _ in 0..6 {
             let after = dice.pick(&[0, 0, back_at, back_at + loading, back_at + 55 * SECOND]);
-            let at = after + up_to(dice, &[1, 8]);
+            let at = after + up_to(dice, &[1, 8, 15]);
             self.calls.push(Call { at, ..Call::draw(dice, kinds) });
         }
         for _ in 0..2 {
@@ -211,8 +218,9 @@ impl Plan {
             crash(0, 200 * MS, dice.between(201 * MS, SECOND)),
             crash(2, 50 * MS, dice.between(SECOND, 3 * SECOND)),
         ];
-        self.node_timeout = 2 * SECOND;
-        self.clients[0].links[1].stall = FIRST_CALL_AT + 1..dice.between(SECOND, 2 * SECOND);
+        self.node_timeout = 10 * SECOND;
+        self.calls[0].ttl = 30 * SECOND;
+        self.clients[0].links[1].stall = FIRST_CALL_AT + 1..dice.between(SECOND, 10 * SECOND);
         self.clients[1].links[1].stall = 0..100 * SECOND;
 
         // Let that client see both servers before they restart.
@@ -248,6 +256,7 @@ impl Call {
         let (brief, patient) = (Duration::from_millis(700), Duration::from_secs(8));
         let brief = Retry::within(brief);
         let kind = dice.pick(kinds);
+        let any_stop = up_to(dice, &[1, 10, 60]);
         Self {
             client: dice.between(1, CLIENTS as u64 - 1) as usize,
             at: 0,
@@ -262,7 +271,7 @@ impl Call {
             ]),
             renews: dice.chance(600) || kind == Kind::Job,
             work: up_to(dice, &[1, 4]),
-            stop: dice.pick(&[0, MAX_STOP]),
+            stop: dice.pick(&[0, PROMPT_STOP, any_stop]),
         }
     }
 }

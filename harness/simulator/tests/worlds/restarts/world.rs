@@ -14,6 +14,8 @@ use redlatch_node::{Key, Node, Notified, Value};
 use super::plan::{Bug, Crash, NAME, Plan, SECOND};
 use crate::kernel::{Due, EPOCH_MS, Input, Kernel, MS, Output, lend};
 
+/// The promised grace. The world states it itself, so that a shorter one fails.
+pub(super) const GRACE: u64 = 6 * SECOND;
 /// A new client counts the grace from the server's start. If loading takes longer than this, too
 /// little of the grace is left for a holder to renew and stop.
 const MAX_UNSEEN_LOADING: u64 = 200 * MS;
@@ -37,6 +39,7 @@ pub(super) struct Lock {
     pub(super) name: String,
     pub(super) session: Session,
     pub(super) token: Option<Token>,
+    granted: Option<Token>,
     /// The latest event.
     pub(super) event: Option<Event>,
     /// Whether the client could know of each recent restart at the latest vote on an attempt.
@@ -44,6 +47,10 @@ pub(super) struct Lock {
     /// When the latest extension was sent, and the latest that has succeeded.
     extending_from: u64,
     pub(super) extended_from: u64,
+    /// The latest end that the lease has ever had.
+    pub(super) promised_until: u64,
+    /// When the first release after the grant was sent.
+    pub(super) released_at: Option<u64>,
 }
 
 /// An event of this world. Its number identifies a client, unless it names a crash.
@@ -187,6 +194,15 @@ impl<'a> World<'a> {
         keys.filter(|key| key.token == token).count() >= self.quorum.majority()
     }
 
+    /// Returns `true` if a node that has never restarted has the lock's `token`.
+    pub(super) fn has_promised_key(&self, lock: usize, token: Token) -> bool {
+        let name = self.locks[lock].name.as_bytes();
+        let steady =
+            self.servers.iter().enumerate().filter(|(_, it)| !it.is_down && it.crash.is_none());
+        let mut keys = steady.filter_map(|(node, it)| it.data.key(self.wall(node), name));
+        keys.any(|key| key.token == token)
+    }
+
     fn wall(&self, node: usize) -> u64 {
         let is_behind =
             self.plan.bug == Some(Bug::ClockResets) && self.servers[node].crash.is_some();
@@ -260,10 +276,13 @@ impl<'a> World<'a> {
             name: name.to_owned(),
             session,
             token: None,
+            granted: None,
             event: None,
             is_warned: false,
             extending_from: 0,
             extended_from: 0,
+            promised_until: 0,
+            released_at: None,
         });
         self.locks.len() - 1
     }
@@ -284,6 +303,10 @@ impl<'a> World<'a> {
                     if let Op::Extend { .. } = command.op {
                         lock.extending_from = self.kernel.now();
                     }
+                    if matches!(command.op, Op::Release { token, .. } if Some(token) == lock.granted)
+                    {
+                        lock.released_at.get_or_insert(self.kernel.now());
+                    }
                     let args = encode(&lock.name, &command.op);
                     self.send(
                         client,
@@ -295,6 +318,10 @@ impl<'a> World<'a> {
                 Output::Event(event) => {
                     if let Event::Extended(_) = event {
                         lock.extended_from = lock.extending_from;
+                    }
+                    if let Event::Granted(lease) | Event::Extended(lease) = event {
+                        lock.granted = Some(lease.token);
+                        lock.promised_until = lock.promised_until.max(lease.valid_until.as_nanos());
                     }
                     lock.event = Some(event);
                 }
@@ -340,10 +367,12 @@ impl<'a> World<'a> {
         for sender in open.take().into_iter().flat_map(|(_, in_flight)| in_flight) {
             self.complete(client, node, sender, None);
         }
-        if self.is_watched(client, node) {
+        if self.is_watched(client, node)
+            && let Some(lateness) = self.plan.clients[client].reconnects_after
+        {
             let reconnects = &mut self.drivers[client].peers[node].reconnects;
             let delay = reconnects.next_delay(self.kernel.instant());
-            self.kernel.after(delay.as_nanos() as u64, client, Own::Reconnect(node));
+            self.kernel.after(delay.as_nanos() as u64 + lateness, client, Own::Reconnect(node));
         }
     }
 
@@ -396,7 +425,7 @@ impl<'a> World<'a> {
 
         if self.plan.bug == Some(Bug::NoGrace) && self.servers[node].crash.is_some() {
             // The first field of a name counts.
-            let aged = "uptime_in_seconds:3 loading:0 rdb_last_load_keys_loaded:1";
+            let aged = "uptime_in_seconds:8 loading:0 rdb_last_load_keys_loaded:1";
             driver.peers[node].start = start(&format!("{aged} {info}"));
             driver.list = list(self.quorum);
             for (node, peer) in driver.peers.iter().enumerate() {
@@ -426,7 +455,7 @@ impl<'a> World<'a> {
             (Some(_), _) => Evidence::Enough,
             (None, _) if shows("loading:1") => Evidence::Enough,
             (None, None) => Evidence::NeverRestarted,
-            (None, Some(it)) if now > it.back_at + it.loading + SECOND => Evidence::Enough,
+            (None, Some(it)) if now > it.back_at + it.loading + GRACE => Evidence::Enough,
             (None, Some(it)) if it.loading > MAX_UNSEEN_LOADING => Evidence::TooLate,
             (None, Some(_)) if is_empty => Evidence::NeedsOlderServer,
             (None, Some(_)) => Evidence::Enough,
