@@ -17,6 +17,9 @@ use serde::{Deserialize, Serialize};
 use super::count;
 use crate::plan::{FaultKind, Keep, PlanError, Target};
 
+/// For how long a client without a restart guard may grant no lock after a restart, as Redlatch
+/// does.
+pub(crate) const RESTART_PAUSE: Duration = redlatch_core::internal::restarts::GRACE;
 /// The version of the JSON form.
 pub(crate) const VERSION: u32 = 1;
 /// The maximum length of a run, before scaling. Most runs take two seconds.
@@ -210,6 +213,17 @@ impl Plan {
             let FaultKind::Rate { ppm } = fault.kind else { return None };
             Some(ppm)
         })
+    }
+
+    /// Returns for how long a client may delay its acquires, because a node has restarted.
+    pub(crate) fn restart_pause(&self) -> Duration {
+        let restarts =
+            |it: &Fault| matches!(it.kind, FaultKind::Crash { .. } | FaultKind::Failover);
+        if self.is_unguarded && self.faults.iter().any(restarts) {
+            RESTART_PAUSE
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Returns the index of the restart that the clients have to survive without a restart guard.

@@ -11,8 +11,10 @@ use crate::live::plan::{First, Plan, Shape, VERSION, Work};
 
 /// The shortest ttl with `Timing::Restart`.
 const RESTART_TTL_MS: u32 = 1_500;
-/// The shortest ttl with `Timing::LongLocks`, and the ttl for a restart without a guard.
+/// The shortest ttl with `Timing::LongLocks`.
 const LONG_TTL_MS: u32 = 3_000;
+/// The ttl for a restart without a guard. A hold must outlast `RESTART_PAUSE` by several acquires.
+const UNGUARDED_TTL_MS: u32 = 9_000;
 
 /// The number of locks in a run. With only two, the clients contend for them. And while the first
 /// is reserved for client 0, the other clients can still use the second.
@@ -54,9 +56,9 @@ impl Scenario {
             return plan;
         }
 
-        // A client may pause for a moment after a restart, as Redlatch does for a second. The usual
+        // A client may pause after a restart, as Redlatch does for 6 s. The usual
         // ttl would end in that pause, so the client would pass although longer locks are unsafe.
-        plan.shape.ttl_ms = LONG_TTL_MS;
+        plan.shape.ttl_ms = UNGUARDED_TTL_MS;
         // Each client has its own proxies, and so its own list of addresses. Redlatch distrusts a
         // holder with another list until they have met on enough nodes (R20), which can keep a
         // rival out by luck. So let the clients contend for a while first.
@@ -65,7 +67,7 @@ impl Scenario {
         plan.shape.node_timeout_ms = LONG_TTL_MS / 6;
         // Let the rivals make several acquires, up to the end of the hold that the restart hits.
         plan.shape.wait_ms = LONG_TTL_MS / 8;
-        plan.work.after_ms = LONG_TTL_MS;
+        plan.work.after_ms = UNGUARDED_TTL_MS;
         plan.work.lapse_permille = 0;
         // A failed extension would end that hold early.
         plan.work.extend_permille = 0;

@@ -35,7 +35,7 @@ impl Worker {
         let ttl = self.ttl();
         let factor = if self.acquire_count == 1 { FIRST_CALL_FACTOR } else { 1 };
         let tolerance = self.hang_tolerance() * factor;
-        let timeout = wait + ttl + tolerance;
+        let timeout = wait + ttl + tolerance + self.shared.plan.restart_pause();
         let reply = self.adapter.acquire(name, ttl, wait, timeout).await;
 
         let (at, grant) = self.finish_call(Operation::Acquire, reply)?;

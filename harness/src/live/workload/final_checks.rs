@@ -48,6 +48,7 @@ impl Worker {
         deadline: Duration,
     ) -> Demand {
         let requested_at = self.now();
+        let deadline = deadline + self.shared.plan.restart_pause();
         let mut granted = None;
         let mut last_error = String::new();
 

@@ -10,6 +10,7 @@ use super::FinishedRun;
 use crate::live::adapter::Ability;
 use crate::live::finding::Finding;
 use crate::live::judge::{MIN_STALL, PIPE, SHORTEST, excused_by_stalls};
+use crate::live::plan::RESTART_PAUSE;
 use crate::live::plan::{Cue, Fault};
 use crate::live::record::{Acquire, Hold, Record};
 use crate::live::run::outcome::Doubt;
@@ -17,10 +18,6 @@ use crate::live::scale::Scale;
 use crate::live::scenario::{Breaks, Focus};
 use crate::live::traffic::Keys;
 use crate::plan::{FaultKind, Target};
-
-/// How long a client may refuse all locks after a restart, without that counting as exclusion. Such
-/// a pause protects only the locks that end within it. It is not scaled, because a client's is not.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns which check could not have failed in this run, if any.
 pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt> {
@@ -95,7 +92,7 @@ fn unchallenged_holder(record: &Record) -> Option<Doubt> {
     if holds.any(|(_, hold)| has_noticed_fault(hold, restart.start) || is_challenged(hold)) {
         return None;
     }
-    Some(Doubt::other("no rival tried to take the lock of c0 more than 1 s after the restart"))
+    Some(Doubt::other("no rival tried to take the lock of c0 more than 6 s after the restart"))
 }
 
 /// Returns why the run is inconclusive, if the key was lost only after the hold had ended.
