@@ -129,11 +129,11 @@ simulated("bursts on one distant node fill the window, although its answers scat
     assert.ok(trips < 7, `a burst takes ${trips} round trips`);
 });
 
-simulated("a process that stands still fails only the attempts that are under way", async () => {
+simulated("a process that stands still reads its replies, and fails no attempt", async () => {
     const client = service(nodesOf());
     setTimeout(() => (world.now += 2000), 2);
     const failed = await all(500, (id) => client.tryAcquire(`job${id}`, TTL).then(() => false, () => true));
-    assert.equal(failed.lastIndexOf(true), 31);
+    assert.ok(!failed.includes(true));
 });
 
 simulated("an outage ends the calls without a slot with their wait, and a signal at once", async () => {

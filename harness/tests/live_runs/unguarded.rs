@@ -1,27 +1,23 @@
 //! `restart-without-data` for clients that run without a restart guard.
 
-use std::sync::Arc;
-
-use redlatch_harness::internal::{Scenario, Setup, Sizes};
-use redlatch_harness::live::node::{Fsync, Processes};
+use redlatch_harness::internal::{Scenario, Sizes};
+use redlatch_harness::live::node::Processes;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::run::{Problem, Run};
 
 use crate::conclusive::first_conclusive;
-use crate::fixture::{SIZES, adapter, harness, has_verdict, run_plans, setup};
+use crate::fixture::{SIZES, adapter, harness, has_verdict, run_plans, setup, toy};
 
 #[test]
 fn redlatch_keeps_a_second_holder_out_of_three_nodes() {
-    let run = run_plans(&native_on(Processes::new()), plan, has_verdict);
+    let run = run_plans(&setup(Processes::new(), adapter("native")), plan, has_verdict);
     assert!(run.findings.is_empty(), "{:?}", run.findings);
     assert_eq!(run.unknown(), None);
 }
 
 #[test]
 fn a_client_that_trusts_the_restarted_node_fails() {
-    // Redlatch trusts a node that has an append-only file, and the fault deletes that file.
-    let setup = native_on(Processes::new().fsync(Fsync::Never));
-    // Not every run shows it: a rival that has rarely met the holder may distrust its list (R20).
+    let setup = setup(Processes::new(), toy(&[]));
     let has_two_holders = |run: &Run| run.violations().any(|it| it.problem == Problem::TwoHolders);
 
     assert!(has_two_holders(&run_plans(&setup, plan, has_two_holders)));
@@ -49,8 +45,4 @@ pub(crate) fn plan(seed: u64) -> Plan {
     let plan = scenario.unguarded_plan(seed, Sizes { nodes: 3, ..SIZES });
     // A saved plan has to keep the guard off.
     Plan::from_json(&plan.to_json_pretty()).expect("its own plan")
-}
-
-fn native_on(backend: Processes) -> Arc<Setup> {
-    setup(backend, adapter("native"))
 }

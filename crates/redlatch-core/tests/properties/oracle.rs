@@ -2,8 +2,8 @@
 //! replies. It shares no arithmetic with the state machine, and keeps the whole history.
 
 use redlatch_core::{
-    Cause, Command, Event, Fence, Instant, Lease, MAX_NODES, NodeSet, Op, QueuePosition, Reply,
-    Token,
+    Cause, Command, Event, Fence, Instant, Lease, Loss, MAX_NODES, NodeSet, Op, QueuePosition,
+    Reply, Token,
 };
 
 use crate::story::{MILLI, Setup};
@@ -17,6 +17,8 @@ macro_rules! ensure {
     };
 }
 pub(crate) use ensure;
+
+const GRACE: u64 = 6_000 * MILLI;
 
 pub(crate) type Check = Result<(), String>;
 
@@ -59,6 +61,8 @@ pub(crate) struct Oracle {
     was_notified: bool,
     /// Whether the driver has polled all of the lock's output after every input so far.
     is_tidy: bool,
+    /// The token of a rejected lease, and until when its other keys may stay unreleased (R23).
+    kept: Option<(Token, u64)>,
 }
 
 /// The wait between two attempts, as the lock reported it.
@@ -656,12 +660,16 @@ impl Oracle {
                 };
                 ensure!(!tidy || lease.is_some_and(no_less), "{event:?}, but {lease:?} is held");
             }
-            Event::Lost { lease: told, .. } => {
+            Event::Lost { lease: told, loss } => {
                 ensure!(lease != Some(*told), "{event:?}, but it is held");
                 if tidy {
                     ensure!(lease.is_none(), "{event:?}, but {lease:?} is held");
-                    self.check_undone("lost")?;
-                    self.check_left("over")?;
+                    if *loss == Loss::Rejected && self.setup.nodes > 1 {
+                        self.kept = Some((told.token, now.saturating_add(GRACE)));
+                    } else {
+                        self.check_undone("lost")?;
+                        self.check_left("over")?;
+                    }
                 }
             }
             Event::Retrying { .. } | Event::Failed { .. } => {
@@ -714,6 +722,22 @@ impl Oracle {
             let left = history.nodes.iter().position(left);
             ensure!(left.is_none(), "idle, and node {left:?} may have {:?} (R12)", history.token);
         }
+        Ok(())
+    }
+
+    /// Returns `true` if no release of this rejected lease has been sent, or is due (R23).
+    pub(crate) fn is_kept(&mut self, token: Token) -> bool {
+        self.kept.is_some_and(|(kept, _)| kept == token)
+            && self.of(&token).is_some_and(|it| it.nodes.iter().all(|node| !node.released))
+    }
+
+    /// Checks that the keys of a rejected lease are released after the grace, unless they have
+    /// expired (R23). Applies if the driver polls all output after each input.
+    pub(crate) fn check_kept(&mut self, now: u64) -> Check {
+        let Some((token, _)) = self.kept.take_if(|(_, until)| now >= *until) else { return Ok(()) };
+        let owed = |node: &Node| node.asked.is_some() && !node.released && now < node.lives_until;
+        let left = self.of(&token).and_then(|history| history.nodes.iter().position(owed));
+        ensure!(left.is_none(), "{token:?} is still on node {left:?} after the grace (R23)");
         Ok(())
     }
 

@@ -230,7 +230,7 @@ impl Run {
                 is_release && command.id.node() == node && undoes(&command.op.token(), &token)
             });
             ensure!(
-                undone,
+                undone || self.oracle.is_kept(token),
                 "{node:?} has the token of {input:?} and is not told to release it (R6)"
             );
         }
@@ -399,6 +399,9 @@ impl Run {
         if let (true, Some(Input::Release)) = (self.tidy, accepted) {
             self.oracle.check_undone("released")?;
             self.oracle.check_left("over")?;
+        }
+        if self.tidy {
+            self.oracle.check_kept(self.now)?;
         }
         if self.tidy && self.lock.is_idle() {
             self.oracle.check_idle(self.now)?;

@@ -141,7 +141,7 @@ impl LateAcceptances {
 
     /// Records that a majority has rejected the lease with `token`.
     pub(super) fn note_rejection(&mut self, token: Token) {
-        self.kept = Some(token).filter(|_| self.released != Some(token));
+        self.kept = (self.released != Some(token)).then_some(token);
     }
 
     /// Records `answer` as pending, if it is a late acceptance.
