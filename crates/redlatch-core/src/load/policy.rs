@@ -16,11 +16,14 @@ pub const MAX_ATTEMPTS_IN_FLIGHT: u32 = 512;
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
+    /// Connections that reply in order, where a command times out only after silence (R9).
     Sockets,
     /// HTTP, where commands that are ready together share a request.
     Pipelines,
     /// HTTP, with a request for each command.
     Requests,
+    /// Any other transport, such as a pool of unknown connections.
+    Unordered,
 }
 
 /// Whether a queued call waits to make its first attempt or a retry. The lanes share the slots, so
@@ -54,7 +57,7 @@ impl Policy {
     #[must_use]
     pub fn new(link: Link) -> Self {
         Self {
-            size: Size::new(link.bounds()),
+            size: Size::new(link.bounds(), link == Link::Sockets),
             outages: Outages::NONE,
             order: Order::FIFO,
             #[cfg(feature = "fixed-window")]
@@ -62,12 +65,20 @@ impl Policy {
         }
     }
 
+    /// Records that the transport has turned out to be [`Link::Unordered`].
+    pub const fn forget_order(&mut self) {
+        self.size.is_ordered = false;
+    }
+
     /// Returns how many slots both lanes may use together.
     #[must_use]
-    pub const fn limit(&self) -> u32 {
+    pub fn limit(&self) -> u32 {
         #[cfg(feature = "fixed-window")]
         if self.is_fixed {
             return self.size.bounds.max;
+        }
+        if self.outage_confirmed_at().is_some() && self.size.is_too_narrow_for_probes() {
+            return 1;
         }
         if self.outages.is_throttled() { self.size.bounds.probes } else { self.size.slots }
     }
@@ -75,7 +86,7 @@ impl Policy {
     /// Returns `true` if `lane` may take a slot. `used` is the number of slots in use by first
     /// attempts and by retries.
     #[must_use]
-    pub const fn has_room(&self, lane: Lane, used: [u32; 2]) -> bool {
+    pub fn has_room(&self, lane: Lane, used: [u32; 2]) -> bool {
         let [first, retries] = used;
         let is_free = first + retries < self.limit();
         match lane {
@@ -200,7 +211,7 @@ impl Link {
             // A node runs 512 acquires in 10 ms. Four acquires in each millisecond fill a link of
             // 1 MB/s. With more, a burst would delay renewals on a narrow link that is not even
             // distant.
-            Self::Sockets => Bounds {
+            Self::Sockets | Self::Unordered => Bounds {
                 probes: 8,
                 min: 4,
                 initial: 32,

@@ -37,6 +37,8 @@ pub(super) struct Bounds {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Size {
     pub(super) bounds: Bounds,
+    /// Without order, a command times out while it queues, so the size must also prevent that.
+    pub(super) is_ordered: bool,
     /// Between `min` and `max` of `bounds`.
     pub(super) slots: u32,
     /// The slow-start threshold of the careful mode, as in TCP: below it, the window may double in
@@ -65,9 +67,10 @@ struct Measurement {
 }
 
 impl Size {
-    pub(super) const fn new(bounds: Bounds) -> Self {
+    pub(super) const fn new(bounds: Bounds, is_ordered: bool) -> Self {
         Self {
             bounds,
+            is_ordered,
             slots: bounds.initial,
             threshold: bounds.max,
             careful_until: Instant::ZERO,
@@ -94,7 +97,7 @@ impl Size {
         }
 
         self.resize_carefully(link, is_limited);
-        if is_limited && is_lifo {
+        if is_limited && (is_lifo || !self.is_ordered) {
             self.be_careful(now);
         }
         if is_limited && is_full {
@@ -111,9 +114,9 @@ impl Size {
         let allowed = if is_limited { link.idle_limit() } else { link.target() };
         if is_loaded && link.exceeds(allowed) {
             // Let commands queue for half a node timeout, which even a lock with a short ttl can
-            // spare for its renewal. If no call is queued, the cause may be a slow network, so
-            // allow most of the timeout.
-            let longest = link.base + link.timeout / 2;
+            // spare for its renewal, or for half of what the base leaves of a timeout that runs. If
+            // no call is queued, the cause may be a slow network, so allow most of the timeout.
+            let longest = (link.timeout + link.base * if self.is_ordered { 2 } else { 1 }) / 2;
             let longest = if is_limited { longest } else { longest.max(link.timeout / 100 * 85) };
             // Grow towards that latency too. Jitter looks like a queue, and a window that could
             // only shrink here would stay small on a healthy link.
@@ -123,7 +126,7 @@ impl Size {
             let is_wide = link.pace.saturating_mul(max.into()) < link.timeout;
             let by_pace = u32::try_from(longest / link.pace).unwrap_or(u32::MAX);
             let fitting = if is_wide { by_pace } else { link.slots_for(longest) };
-            self.slots = grown.min(fitting.max(initial)).min(max);
+            self.slots = grown.min(fitting.max(self.floor())).min(max);
             self.threshold = self.slots;
             self.full_until = link.at.saturating_add(MEMORY);
         } else if is_full {
@@ -150,8 +153,7 @@ impl Size {
         let fitting = link.slots_for(target);
 
         if link.latency > target {
-            // Renewals and heartbeats look like a queue too, which no window could shorten.
-            if self.slots > fitting.max(self.bounds.initial) {
+            if self.slots > fitting.max(self.floor()) {
                 self.slots -= 1;
             }
             self.threshold = self.threshold.saturating_sub(1).max(self.slots);
@@ -199,10 +201,24 @@ impl Size {
         }
     }
 
+    /// Returns `true` if even the probes of an outage would time out behind each other.
+    pub(super) fn is_too_narrow_for_probes(&self) -> bool {
+        let is_narrow = |link: Measurement| {
+            link.is_congested() && nanos(self.time_for(self.bounds.probes)) > link.timeout / 4
+        };
+        !self.is_ordered && self.latest.is_some_and(is_narrow)
+    }
+
     /// Returns how long the link needs for this many calls, at most.
     pub(super) fn time_for(&self, calls: u32) -> Duration {
         let pace = self.latest.map_or(0, |link| link.pace);
         Duration::from_nanos(pace.saturating_mul(calls.into()))
+    }
+
+    /// Returns the size below which queueing does not shrink the window. Renewals and heartbeats
+    /// look like a queue too, which no window could shorten.
+    const fn floor(&self) -> u32 {
+        if self.is_ordered { self.bounds.initial } else { self.bounds.min }
     }
 
     const fn be_careful(&mut self, now: Instant) {

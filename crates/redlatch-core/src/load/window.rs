@@ -72,6 +72,11 @@ impl<T> Window<T> {
         &self.policy
     }
 
+    /// See [`Policy::forget_order`].
+    pub const fn forget_order(&mut self) {
+        self.policy.forget_order();
+    }
+
     /// Returns the number of slots in use.
     #[must_use]
     pub const fn in_flight(&self) -> u32 {

@@ -75,7 +75,7 @@ pub(crate) fn source() -> String {
     ];
     let enums = enums! {
         load::Lane: First Retry;
-        load::Link: Sockets Pipelines Requests;
+        load::Link: Sockets Pipelines Requests Unordered;
         load::SlotUse: InFlight Replied Idle;
         inspection::Content: Free Reserved Lock Done Readers Revoked Foreign Record;
         recipes::Failure: Contended Outage Suspended Denied Invalid;

@@ -41,7 +41,8 @@ pub(super) const fn link_of(number: u32) -> Link {
     match number {
         _ if number == Link::Sockets as u32 => Link::Sockets,
         _ if number == Link::Pipelines as u32 => Link::Pipelines,
-        _ => Link::Requests,
+        _ if number == Link::Requests as u32 => Link::Requests,
+        _ => Link::Unordered,
     }
 }
 

@@ -125,6 +125,10 @@ impl Node for Connection {
         }
     }
 
+    fn is_ordered(&self) -> bool {
+        true
+    }
+
     fn progress(&self) -> Option<Progress> {
         Some(Progress { connection: 0, silence: self.world.now() - self.replied_at.get() })
     }

@@ -62,7 +62,7 @@ impl Waiting {
 
     pub(super) fn new(quorum: Quorum, link: Link, wait: Duration, seed: u32) -> Self {
         // A call without a wait joins no queue, and tries each free permit regardless of the cost.
-        if link == Link::Sockets || wait.is_zero() {
+        if matches!(link, Link::Sockets | Link::Unordered) || wait.is_zero() {
             return Self::IN_QUEUES;
         }
 

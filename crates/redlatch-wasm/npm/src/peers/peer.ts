@@ -70,6 +70,11 @@ export function peerOf(
     };
 }
 
+/** Returns whether a node's commands travel on connections that reply in order. @internal */
+export function hasOrder(node: Node): boolean {
+    return Boolean(node.isOrdered || node.shardOf || (node.send as OwnSend).health?.connection);
+}
+
 /** Clients that share a connection share its replies, because their commands queue together. */
 let byConnection: WeakMap<object, Replies> | undefined;
 

@@ -6,7 +6,7 @@ import type { ClientOptions } from "../base/options.js";
 import { type Platform, hasIsolatedRequests } from "../base/runtime.js";
 import { encodeAll } from "../base/text.js";
 import { type Core, createCore } from "../base/wasm.js";
-import { type Peer, peerOf } from "../peers/peer.js";
+import { hasOrder, type Peer, peerOf } from "../peers/peer.js";
 import { Lines } from "./line.js";
 import { Notifications } from "./notify.js";
 import { Restarts } from "./restarts.js";
@@ -91,7 +91,8 @@ export function createContext(
 
     const sharesRequests = nodes.every((node) => !node.isHttp || node.sharesRequests);
     const ofHttp = sharesRequests ? Link.Pipelines : Link.Requests;
-    const link = isHttp ? ofHttp : Link.Sockets;
+    const ofOthers = nodes.every(hasOrder) ? Link.Sockets : Link.Unordered;
+    const link = isHttp ? ofHttp : ofOthers;
 
     const peers = nodes.map((node, index) =>
         peerOf(core, clock, node, names[index] as string, keyPrefix),

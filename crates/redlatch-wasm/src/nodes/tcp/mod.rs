@@ -152,6 +152,10 @@ impl Node for Tcp {
         link.explain_wait(timeout)
     }
 
+    fn is_ordered(&self) -> bool {
+        true
+    }
+
     fn progress(&self) -> Option<Progress> {
         self.known_link(&Invocation::current(&self.previous))?.1.progress()
     }
