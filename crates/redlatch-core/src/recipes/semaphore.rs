@@ -171,6 +171,14 @@ impl Search {
 
     /// Notes that a [`Step::Try`] has failed, and which nodes have voted on it.
     pub const fn handle_failure(&mut self, failure: Failure, voters: NodeSet) {
+        // An outage that has just ended explains why the reads have failed. Read again, because
+        // trying each permit could cost many times the request budget.
+        if let (Failure::Outage, Failure::Contended, Strategy::TriesAll) =
+            (self.failure, failure, self.strategy)
+        {
+            self.strategy = Strategy::Reads;
+        }
+
         self.failure = failure;
         self.responsive = voters;
     }
