@@ -16,7 +16,8 @@ use std::hash::Hash;
 use redlatch_core::internal::Agreement;
 use redlatch_core::internal::wire::KeyState;
 use redlatch_core::{
-    Config, Event, Instant, Lease, Proposal, QueuePosition, Quorum, Reply, Tally, Token,
+    Config, Event, Instant, Lease, Proposal, QueuePosition, Quorum, Reply, ServerStart, Tally,
+    Token,
 };
 use redlatch_node::{Nonce, Notify, WallMillis};
 
@@ -82,6 +83,9 @@ pub struct Environment {
     /// Whether messages travel on connections: in order, and late instead of lost. Clients have to
     /// connect, and nodes may close connections.
     pub has_connections: bool,
+    /// Whether clients learn of restarts, and may take longer after a restart or a transient
+    /// failure, as Redlatch's drivers do (R21, R23). A client with a limit on requests never does.
+    pub reports_outages: bool,
 }
 
 impl Environment {
@@ -91,6 +95,7 @@ impl Environment {
         quarantine_percent: 100,
         corrects_times: true,
         has_connections: false,
+        reports_outages: false,
     };
 }
 
@@ -150,6 +155,20 @@ pub trait Client: Debug {
         out: &mut Outbox<Self::Request>,
     ) -> bool {
         self.input(now, Input::Reply { node, request, reply: Reply::Unknown }, out);
+        false
+    }
+    /// Handles the first contact with a server's process, before any of its replies. This needs
+    /// [`Environment::reports_outages`], and a plan without a restart guard.
+    fn handle_server(
+        &mut self,
+        _now: Instant,
+        _node: usize,
+        _start: ServerStart,
+        _out: &mut Outbox<Self::Request>,
+    ) {
+    }
+    /// Returns `true` if the client reconnects to `node` without waiting for its next request.
+    fn watches(&self, _node: usize) -> bool {
         false
     }
     /// Tells the lock that its lease has ended by the application's clock. Returns whether the
@@ -266,8 +285,8 @@ pub trait Node: Copy + Debug + PartialEq {
     /// Runs one request atomically, at `now` on the node's wall clock. A node with a queue notifies
     /// the waiter for which it reserves the key.
     fn apply(&mut self, now: WallMillis, request: &Self::Request, notify: Notify<'_>) -> Reply;
-    /// Adds the node's time and a poller's status in the queue to a request that has just run. The
-    /// client gets the request back with the reply.
+    /// Adds the node's time and a poller's status in the queue to a request that has just run, even
+    /// if its script has failed. The client gets the request back with the reply.
     fn add_hints(&self, _now: WallMillis, _request: &mut Self::Request) {}
     /// Deletes the fence number if it has expired.
     fn expire_fence(&mut self, _now: WallMillis) {}

@@ -53,7 +53,8 @@ fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     // With this seed, all early holders release before a fast clock could expire their keys.
     let short_holds = Scenario::named("clock-fast").unwrap().plan(2_841_315_561_000_304, SIZES);
     for plan in scenarios.flat_map(|it| plans(it.name)).chain([after_release, short_holds]) {
-        let run = simulate(&Sessions::default(), &[], &plan, Scale::ONE).unwrap();
+        // With sockets, the lock would pause after a restart, which only an unguarded plan allows.
+        let run = simulate(&Sessions::WITHOUT_SOCKETS, &[], &plan, Scale::ONE).unwrap();
         let is_shown = run.warnings().any(|it| it.problem == Problem::NoMajority);
         assert!(is_shown && run.violations().count() == 0, "{} {}", plan.scenario, plan.seed);
 

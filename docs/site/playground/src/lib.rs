@@ -5,19 +5,17 @@
 //! few milliseconds. Equal faults give equal histories.
 
 mod naive;
-mod redlatch;
 
 use std::cell::RefCell;
 
 use redlatch_simulator::check::Invariants;
 use redlatch_simulator::history::{Event, History, What};
-use redlatch_simulator::internal::{World, timeline_json};
+use redlatch_simulator::internal::{Sessions, World, timeline_json};
 use redlatch_simulator::plan::{Fault, Network, Plan, PlanError, Profile, Retries, Shape, Work};
 use redlatch_simulator::report::Case;
 use redlatch_simulator::sim::System;
 
 use naive::Naive;
-use redlatch::Redlatch;
 
 /// As in `verdict.js`.
 const TTL_MS: u32 = 1_500;
@@ -43,7 +41,7 @@ extern "C" fn simulate(seed: u32, is_naive: bool, is_guarded: bool) -> usize {
     TEXT.with_borrow_mut(|text| {
         let history = match serde_json::from_slice(text) {
             Ok(faults) if is_naive => history(&Naive, &plan(seed, false, faults)),
-            Ok(faults) => history(&Redlatch { is_guarded }, &plan(seed, is_guarded, faults)),
+            Ok(faults) => history(&Sessions::LISTENING, &plan(seed, is_guarded, faults)),
             Err(error) => Err(PlanError::new(error.to_string())),
         };
         *text = history.unwrap_or_else(|error| error.to_string()).into_bytes();

@@ -90,7 +90,7 @@ fn search_in_simulator(system: FaultySystem, campaign: &Campaign) -> Verdict {
             let system = Shared { clients: Sessions::default(), bug: Some(bug) };
             simulate(&system, campaign)
         }
-        FaultySystem::Session(bug) => simulate(&Sessions { bug }, campaign),
+        FaultySystem::Session(bug) => simulate(&Sessions { bug, ..Sessions::default() }, campaign),
         FaultySystem::Repair(..) | FaultySystem::Restart(..) => {
             Verdict::Unknown { why: "only the model checker has this bug".to_owned() }
         }

@@ -10,6 +10,8 @@
 //!
 //! An attempt takes at most a ttl. Only the first may outlast `max_wait`, the application's limit.
 
+use std::mem;
+
 use redlatch_core::{Cause, NodeId, NodeSet, Token};
 
 use crate::check::limits::{Limits, ROUNDING_SLACK};
@@ -33,6 +35,8 @@ pub(super) struct Attempt {
     pub(super) has_sealed: bool,
     /// When the client last polled a node's queue; `None` if it has not polled during this attempt.
     pub(super) polled_at: Option<u64>,
+    /// The nodes whose restart the client has learnt of since this attempt began.
+    pub(super) restarted: NodeSet,
 }
 
 impl Checker {
@@ -71,8 +75,14 @@ impl Checker {
         // Ignore the request if its acquire has already ended. That can happen if the request had
         // to wait for a connection.
         let Operation::Acquiring { began, attempts, .. } = view.operation else { return };
+        if mem::take(&mut view.outages.repeats_attempt) {
+            let due = client_time + view.limits.ttl;
+            view.operation = Operation::Acquiring { began, attempts, due };
+            return;
+        }
+
         let number = attempts + 1;
-        let waited = client_time - began;
+        let waited = (client_time - began).saturating_sub(view.outages.extra_wait);
 
         let due = client_time + max_attempt_time(&view.limits, number, waited);
         view.operation = Operation::Acquiring { began, attempts: number, due };
@@ -124,7 +134,8 @@ impl Checker {
     /// Checks that no acquire continues after denials have ruled out a majority.
     pub(super) fn check_denied_acquire_has_ended(&mut self, client: usize, now: TrueTime) {
         let view = &self.clients[client];
-        if !matches!(view.operation, Operation::Acquiring { .. }) {
+        // An acquire in its overtime makes no attempt unless a majority has granted access again.
+        if !matches!(view.operation, Operation::Acquiring { .. }) || view.outages.is_in_overtime() {
             return;
         }
 
@@ -239,10 +250,7 @@ enum Pause {
 impl Backoff {
     /// Begins the backoff after an attempt that failed because of `cause`.
     pub(super) fn begin_pause(&mut self, client_time: u64, cause: &Cause, min_delay: u64) {
-        let Cause::Contended { retry_after } = cause else {
-            self.pause = Some(Pause::Optional);
-            return;
-        };
+        let Cause::Contended { retry_after } = cause else { return self.begin_optional_pause() };
 
         let length = match retry_after {
             // There is no need to wait for longer than the holder's keys live.
@@ -250,6 +258,10 @@ impl Backoff {
             None => min_delay,
         };
         self.pause = Some(Pause::Required { until: client_time + length });
+    }
+
+    pub(super) const fn begin_optional_pause(&mut self) {
+        self.pause = Some(Pause::Optional);
     }
 
     /// Ends the backoff, because an attempt begins.

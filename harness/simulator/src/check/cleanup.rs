@@ -5,7 +5,7 @@
 //!
 //! A release can overtake its acquire, so a node may still accept a token that the client has
 //! abandoned. The client has to follow such a *late acceptance* immediately with another release.
-//! Only a lock that the nodes have rejected may wait with its first release, until its work ends.
+//! Only a lock that is lost by a rejection or after a restart may wait with its first release.
 
 use redlatch_core::Token;
 
@@ -118,9 +118,8 @@ pub(super) struct LateAcceptances {
     pending: Option<LateAcceptance>,
     /// The token of the latest release.
     released: Option<Token>,
-    /// A token that the nodes have rejected, until its first release. The client may keep its other
-    /// keys meanwhile (R23).
-    kept: Option<Token>,
+    /// The tokens of lost leases whose other keys the client may keep, until their first release.
+    kept: Vec<Token>,
 }
 
 #[derive(Debug)]
@@ -139,9 +138,11 @@ impl LateAcceptances {
         }
     }
 
-    /// Records that a majority has rejected the lease with `token`.
-    pub(super) fn note_rejection(&mut self, token: Token) {
-        self.kept = (self.released != Some(token)).then_some(token);
+    /// Records that the lease with `token` was lost by a rejection, or after a restart (R23).
+    pub(super) fn allow_kept_keys(&mut self, token: Token) {
+        if self.released != Some(token) {
+            self.kept.push(token);
+        }
     }
 
     /// Records `answer` as pending, if it is a late acceptance.
@@ -156,7 +157,7 @@ impl LateAcceptances {
             self.pending = Some(LateAcceptance {
                 node: answer.node,
                 token: answer.token,
-                is_excused: self.kept == Some(answer.token)
+                is_excused: self.kept.contains(&answer.token)
                     || is_excused(client_time, answer, limits),
             });
         }
@@ -166,7 +167,7 @@ impl LateAcceptances {
     /// cleared.
     pub(super) fn resolve(&mut self, node: usize, token: &Token) -> bool {
         self.released = Some(*token);
-        self.kept.take_if(|kept| kept == token);
+        self.kept.retain(|kept| kept != token);
         self.pending.take_if(|late| late.node == node && late.token == *token).is_some()
     }
 
@@ -175,7 +176,7 @@ impl LateAcceptances {
         self.pending = None;
     }
 
-    fn is_abandoned(&self, token: &Token) -> bool {
+    pub(super) fn is_abandoned(&self, token: &Token) -> bool {
         self.last_abandoned.is_some_and(|last| TokenName::of(token) <= last)
     }
 }

@@ -102,6 +102,10 @@ situations! {
     NotifiedInVain "notified-in-vain",
     /// A free lock was granted while a minority of nodes hung.
     MinorityHung "minority-hung",
+    /// A call took longer, to outlast a transient failure.
+    Overtime "overtime",
+    /// An attempt was postponed, because a node had restarted.
+    Postponed "postponed",
 }
 
 impl Situation {
@@ -113,6 +117,8 @@ impl Situation {
             // The lock prevents these situations as long as its assumptions hold.
             (Self::TwoHolders, Profile::Synchronous) => false,
             (Self::FenceOvertaken, Profile::Synchronous | Profile::Lossy) => false,
+            // Only some of the locks under test ever wait in these ways.
+            (Self::Overtime | Self::Postponed, _) => false,
             _ => true,
         }
     }

@@ -74,7 +74,7 @@ impl ClientView {
     /// `began` is the start of the acquire.
     fn next_poll_due(&self, began: u64) -> Option<u64> {
         let position_expires = self.attempt.polled_at? + POSITION_LIFETIME;
-        let wait_deadline = began.saturating_add(self.limits.max_wait);
+        let wait_deadline = (began + self.outages.extra_wait).saturating_add(self.limits.max_wait);
         Some(position_expires.min(wait_deadline))
     }
 

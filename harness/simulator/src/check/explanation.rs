@@ -11,7 +11,7 @@ use redlatch_core::{Cause, Event, NodeId, NodeSet, Tally, Token};
 
 use crate::check::limits::ROUNDING_SLACK;
 use crate::check::operation::Operation;
-use crate::check::{Checker, Invariant};
+use crate::check::{Checker, ClientView, Invariant};
 use crate::clock::TrueTime;
 use crate::history::TokenName;
 use crate::plan::MAX_NODES;
@@ -63,7 +63,7 @@ impl Checker {
         }
 
         if let Event::Failed { cause: Cause::NoQuorum, .. } = event {
-            self.check_quorum(client, now, counted);
+            self.check_quorum(client, now, client_time, counted);
         }
         self.check_contention(client, now, client_time, event);
     }
@@ -82,6 +82,12 @@ impl Checker {
         let is_extension = matches!(event, Event::AtRisk { .. });
         if !is_extension && view.attempt.has_sealed {
             changed = changed.union(tally.accepted);
+        }
+
+        // R23: an attempt drops the acceptance of a node that has restarted, but the client still
+        // reports that reply.
+        if !is_extension {
+            changed = changed.union(view.attempt.restarted.intersection(tally.unknown));
         }
 
         // A node that was sent a repair is on probation (R22). The lock leaves its vote out of the
@@ -104,10 +110,19 @@ impl Checker {
 
     /// Checks that an acquire fails with `NoQuorum` only if fewer than a majority of nodes could
     /// vote.
-    fn check_quorum(&mut self, client: usize, now: TrueTime, tally: &Tally) {
+    fn check_quorum(&mut self, client: usize, now: TrueTime, client_time: u64, tally: &Tally) {
         let view = &self.clients[client];
         let unavailable = tally.unknown.union(view.session.denied);
         let voters = view.limits.nodes - unavailable.len();
+
+        // R21: after an overtime, the keys of the client's own first attempt may have rejected it.
+        let may_be_own_keys = view.outages.had_overtime && !tally.rejected.is_empty();
+        // R23: the wait can end while a majority awaits a veto. The client then reports the
+        // previous attempt's cause.
+        let may_await_veto = view.outages.knows_of_restart && view.is_wait_over(client_time);
+        if may_be_own_keys || may_await_veto {
+            return;
+        }
 
         // Skip attempts that sent a seal. The tally shows only the first round, and the seal can
         // miss its quorum even if the first round succeeded.
@@ -129,9 +144,7 @@ impl Checker {
         let was_contended = mem::replace(&mut view.session.was_contended, is_contended);
 
         // If the wait ends during an attempt, the client may report the previous attempt's cause.
-        let is_wait_over = matches!(view.operation, Operation::Acquiring { began, .. }
-            if client_time - began + ROUNDING_SLACK >= view.limits.max_wait);
-        let repeats_cause = was_contended && is_wait_over;
+        let repeats_cause = was_contended && view.is_wait_over(client_time);
 
         let voters = tally.accepted.union(tally.rejected).len();
         if is_contended && voters < view.limits.majority && !repeats_cause {
@@ -164,6 +177,13 @@ impl Checker {
             let owners = describe_owners(sightings);
             format!("c{client} finds that the lock {conclusion}, but of its keys {owners}")
         });
+    }
+}
+
+impl ClientView {
+    const fn is_wait_over(&self, client_time: u64) -> bool {
+        matches!(self.operation, Operation::Acquiring { began, .. }
+            if client_time - began + ROUNDING_SLACK >= self.limits.max_wait)
     }
 }
 

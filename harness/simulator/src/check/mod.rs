@@ -25,6 +25,7 @@ mod fences;
 mod limits;
 pub(crate) mod observe;
 mod operation;
+mod outages;
 mod promises;
 
 use std::fmt;
@@ -46,6 +47,7 @@ use fences::{AcceptedFence, FenceGuarantee};
 use limits::Limits;
 pub(crate) use observe::{Answer, Handled, Nodes};
 use operation::Operation;
+use outages::Outages;
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +96,7 @@ struct ClientView {
     cleanup: Cleanup,
     late_acceptances: LateAcceptances,
     session: SessionView,
+    outages: Outages,
     /// Whether the current input is a notification.
     is_handling_notification: bool,
     /// The node whose reply is the current input; empty for any other input.

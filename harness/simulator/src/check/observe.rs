@@ -56,6 +56,8 @@ pub(crate) struct Answer {
     pub(crate) is_duplicated: bool,
     /// Whether the node denied access, and the client distinguishes that from other errors.
     pub(crate) is_denied: bool,
+    /// Whether the node refused the connection.
+    pub(crate) is_refusal: bool,
 }
 
 /// An input to a client's lock, as far as it matters to the checker.
@@ -70,6 +72,8 @@ pub(crate) enum Handled {
         /// or because the connection or session has ended.
         is_taken: bool,
     },
+    /// The client has learnt that a node has restarted.
+    Restart { node: usize },
     /// The application has seen its lease expire.
     LeaseExpired,
     /// Any other input.
@@ -97,6 +101,7 @@ impl Checker {
         view.backoff = Backoff::default();
         view.attempt.polled_at = None;
         view.session.begin_acquire();
+        view.outages.begin_call(client_time, view.limits.nodes);
     }
 
     /// Records a release. From now on, the client must not rely on its lease.
@@ -106,6 +111,7 @@ impl Checker {
             // A release before the grant cancels the acquire.
             (Operation::Acquiring { .. }, _) => Operation::Cancelled,
             (Operation::Held { .. }, Some(belief)) => {
+                view.outages.begin_call(client_time, view.limits.nodes);
                 let due = client_time + view.limits.max_release_time;
                 Operation::Releasing { valid_until: belief.valid_until, due }
             }
@@ -137,7 +143,19 @@ impl Checker {
                 view.operation = Operation::SeenOver;
                 view.belief = None;
             }
+            Handled::Restart { node } => {
+                view.outages.knows_of_restart = true;
+                NodeId::new(*node).inspect(|node| view.attempt.restarted.insert(*node));
+                if let Operation::Acquiring { .. } = view.operation {
+                    view.attempt.promises.forget(*node);
+                }
+            }
             Handled::Answer { answer, is_taken } => {
+                view.outages.note_reply(client_time, answer.node, answer.is_refusal);
+                if answer.is_refusal && matches!(view.operation, Operation::Releasing { .. }) {
+                    view.outages.note_refused_release();
+                }
+
                 // Even a reply that the lock does not receive shows what the node has done.
                 if !answer.is_repair {
                     view.attempt.note_reply(client_time, answer);
@@ -254,6 +272,7 @@ impl Checker {
         self.check_denied_acquire_has_ended(client, now);
         self.check_lease_matches_events(client, now, client_time, lease);
         self.check_cancellation_is_reported(client, now);
+        self.allow_for_outage(client, client_time, wake_at);
         self.check_deadline(client, now, client_time, lease, wake_at);
     }
 }

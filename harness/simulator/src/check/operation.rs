@@ -4,7 +4,7 @@
 //! client's lock must be a legal transition, and the lease that the lock reports must agree with
 //! these events.
 
-use redlatch_core::{Cause, Event, Lease, Token};
+use redlatch_core::{Cause, Event, Lease, Loss, Token};
 
 use crate::check::{Checker, ClientView, Invariant, Situation};
 use crate::clock::TrueTime;
@@ -48,7 +48,14 @@ impl Checker {
         client_time: u64,
         event: &Event,
     ) {
-        let operation = self.clients[client].operation;
+        let view = &mut self.clients[client];
+        if let Event::Lost { lease, loss } = event
+            && (*loss == Loss::Rejected || !view.attempt.restarted.is_empty())
+        {
+            view.late_acceptances.allow_kept_keys(lease.token);
+        }
+
+        let operation = view.operation;
         match self.apply_event(client, now, client_time, event) {
             Some(next) => self.clients[client].operation = next,
             None => self.violate(Invariant::Api, now, Some(client), || {
@@ -107,10 +114,7 @@ impl Checker {
                 self.cover(Situation::AtRisk);
                 Some(operation)
             }
-            (Event::Lost { lease, loss }, Operation::Held { granted }) => {
-                if *loss == redlatch_core::Loss::Rejected {
-                    self.clients[client].late_acceptances.note_rejection(lease.token);
-                }
+            (Event::Lost { loss, .. }, Operation::Held { granted }) => {
                 self.observe_loss(client, now, client_time, granted, *loss);
                 Some(Operation::None)
             }

@@ -194,6 +194,11 @@ impl Promises {
         self.by_node[node].probation.get_or_insert_default();
     }
 
+    /// Forgets the promise of a node that has restarted since it made it (R23).
+    pub(super) const fn forget(&mut self, node: usize) {
+        self.by_node[node].kept_until = None;
+    }
+
     /// Records that the latest extension has succeeded.
     pub(super) fn note_extended(&mut self, validity: u64) {
         for promise in &mut self.by_node {

@@ -123,10 +123,7 @@ impl<S: System> World<'_, S> {
 
         let quarantine = self.settings.quarantine_ms;
         let reply = server.execute(now, resource, request, quarantine, faults.run, &mut notify);
-        // `Unknown` is the error of an aborted script, which returns no hints.
-        if reply != Reply::Unknown {
-            server.data.cells[resource].add_hints(wall, request);
-        }
+        server.data.cells[resource].add_hints(wall, request);
 
         if let Some((waiter, nonce)) = notified {
             self.checker.cover(Situation::Reserved);

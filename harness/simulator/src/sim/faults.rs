@@ -141,11 +141,14 @@ impl<S: System> World<'_, S> {
     /// Ends a fault on one of its nodes. The fault must already be marked as inactive.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults leave nothing to undo")]
     fn end_node_fault(&mut self, node: usize, kind: FaultKind) {
+        let now = self.now();
         let server = &mut self.cluster.nodes[node];
         match kind {
             FaultKind::Crash { .. } => {
                 server.active_crashes = server.active_crashes.saturating_sub(1);
+                server.boot.at = Some(now);
                 self.note_node(node, What::Restarted);
+                self.schedule_reconnects(node);
             }
             FaultKind::Suspend | FaultKind::Rate { .. } | FaultKind::Freeze => {
                 self.update_node_clock(node);
@@ -154,6 +157,7 @@ impl<S: System> World<'_, S> {
                 let old_cells = server.data.cells;
                 server.promote_replica();
                 self.note_node(node, What::Restarted);
+                self.schedule_reconnects(node);
                 self.check_data_change(node, old_cells);
             }
             FaultKind::HalfScripts { .. } => server.script_abort_permille = 0,

@@ -29,6 +29,7 @@ mod node;
 pub mod plain;
 mod process;
 mod recovery;
+mod restarts;
 pub(crate) mod schedule;
 mod settings;
 mod stage;

@@ -11,6 +11,7 @@ use redlatch_node::internal::reservation;
 use crate::check::{Answer, Handled, Situation};
 use crate::history::{ReplyKind, RequestKind, TokenName, What, answer_of};
 use crate::sim::link::{Identity, Trip};
+use crate::sim::restarts::Boot;
 use crate::sim::stage::Stage;
 use crate::sim::world::{Due, World};
 use crate::system::{Client, Input, Request, System};
@@ -60,16 +61,18 @@ enum Duplicator {
 /// A node's response to a request.
 #[derive(Clone, Copy, Debug)]
 enum Response {
-    Reply(Reply),
+    /// The reply, and the process that has sent it.
+    Reply(Reply, Boot),
     AccessDenied,
+    ConnectionRefused,
 }
 
 impl Response {
     /// In the lock's protocol, every error is `Reply::Unknown`.
     const fn to_reply(self) -> Reply {
         match self {
-            Self::Reply(reply) => reply,
-            Self::AccessDenied => Reply::Unknown,
+            Self::Reply(reply, _) => reply,
+            Self::AccessDenied | Self::ConnectionRefused => Reply::Unknown,
         }
     }
 }
@@ -205,12 +208,12 @@ impl<S: System> World<'_, S> {
         } else if server.is_down() {
             // Half of the connections time out. The others are refused, which is an error.
             let times_out = random.as_u64().is_multiple_of(2);
-            if times_out { None } else { Some(Response::Reply(Reply::Unknown)) }
+            if times_out { None } else { Some(Response::ConnectionRefused) }
         } else if server.denies_access() {
             Some(Response::AccessDenied)
         } else {
             let reply = self.execute(message.client.into(), node, &mut message.request, random);
-            Some(Response::Reply(reply))
+            Some(Response::Reply(reply, self.cluster.nodes[node].boot))
         }
     }
 
@@ -238,13 +241,16 @@ impl<S: System> World<'_, S> {
         let token = request.token();
         let is_duplicated = message.duplicated_by.is_some();
         let (answered, _) = answer_of(&response.to_reply());
+        if let Response::Reply(_, boot) = response {
+            self.meet_server(client, node, boot);
+        }
         self.note_client(client, What::Reply { message: message.number, answered });
 
         let is_denied = self.call_lock(client, |lock, now, out| match response {
             // The lock returns whether it recognizes the denial, as opposed to just any error.
             Response::AccessDenied => lock.handle_denial(now, node, request, out),
-            Response::Reply(reply) => {
-                lock.input(now, Input::Reply { node, request, reply }, out);
+            Response::Reply(..) | Response::ConnectionRefused => {
+                lock.input(now, Input::Reply { node, request, reply: response.to_reply() }, out);
                 false
             }
         });
@@ -262,6 +268,7 @@ impl<S: System> World<'_, S> {
             sent,
             is_duplicated,
             is_denied,
+            is_refusal: matches!(response, Response::ConnectionRefused),
         };
         self.handle_lock_output(client, &Handled::Answer { answer, is_taken });
         if is_taken {

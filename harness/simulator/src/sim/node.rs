@@ -9,13 +9,12 @@ use crate::check::{Nodes, first_time};
 use crate::clock::{Clock, MILLISECOND, SECOND, TrueTime};
 use crate::history::RequestKind;
 use crate::plan::{Keep, MAX_NODES, MAX_RESOURCES};
+use crate::sim::restarts::Boot;
 use crate::system::{Node, Request};
 use redlatch_node::internal::Guard;
 use redlatch_node::{Notify, WallMillis};
 
 const DAY: u64 = 24 * 60 * 60 * SECOND;
-/// The run id of a node that has never restarted.
-const FIRST_RUN_ID: u64 = 1;
 
 /// A node's data, which a crash may take back to an earlier state.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,9 +45,7 @@ pub(crate) struct SimNode<N> {
     next_sync: TrueTime,
     /// The data as of the moment when replication stopped.
     replica: Data<N>,
-    /// Identifies the process. It increases with each crash or failover, which is how the restart
-    /// guard notices them.
-    run_id: u64,
+    pub(super) boot: Boot,
     /// The number of active faults that keep the process down.
     pub(crate) active_crashes: u8,
     pub(crate) paused_until: TrueTime,
@@ -66,7 +63,7 @@ impl<N: Node> SimNode<N> {
     /// Creates a node that is declared fresh, so that its restart guard lets it vote immediately.
     pub(crate) fn new(cell: N, clock: Clock, ppm: i64, sync_interval: u64) -> Self {
         let mut data = Data { cells: [cell; MAX_RESOURCES], guard: Guard::default() };
-        data.guard.declare_fresh(FIRST_RUN_ID);
+        data.guard.declare_fresh(Boot::FIRST.run_id);
 
         Self {
             clock,
@@ -76,7 +73,7 @@ impl<N: Node> SimNode<N> {
             sync_interval,
             next_sync: sync_interval,
             replica: data,
-            run_id: FIRST_RUN_ID,
+            boot: Boot::FIRST,
             active_crashes: 0,
             paused_until: 0,
             script_abort_permille: 0,
@@ -126,7 +123,7 @@ impl<N: Node> SimNode<N> {
         let wall = self.wall(now);
         if let Some(quarantine_ms) = quarantine_ms
             && request.asked() == RequestKind::Acquire
-            && let Err(reply) = self.data.guard.check(wall, self.run_id, quarantine_ms)
+            && let Err(reply) = self.data.guard.check(wall, self.boot.run_id, quarantine_ms)
         {
             return reply;
         }
@@ -153,7 +150,7 @@ impl<N: Node> SimNode<N> {
     /// Kills the process. It restarts with a new run id, and with the data that `keep` selects.
     pub(crate) fn crash(&mut self, now: TrueTime, keep: Keep) {
         self.sync_to_disk_if_due(now);
-        self.run_id += 1;
+        self.boot = Boot { run_id: self.boot.run_id + 1, kept: keep, ..Boot::FIRST };
         match keep {
             Keep::All => {}
             Keep::Synced => self.reset_to(self.synced),
@@ -181,7 +178,8 @@ impl<N: Node> SimNode<N> {
 
     /// Fails over to the replica, which has its own data and a new run id.
     pub(crate) fn promote_replica(&mut self) {
-        self.run_id += 1;
+        self.boot.run_id += 1;
+        self.boot.is_promoted = true;
         self.reset_to(self.replica);
     }
 
@@ -192,7 +190,7 @@ impl<N: Node> SimNode<N> {
     }
 
     fn is_down_or_quarantined(&self, at: TrueTime) -> bool {
-        self.is_down() || self.data.guard.is_quarantined(self.wall(at), self.run_id)
+        self.is_down() || self.data.guard.is_quarantined(self.wall(at), self.boot.run_id)
     }
 
     /// Returns when the key of `owner` expires if no command changes it. This uses a binary search,
@@ -205,7 +203,7 @@ impl<N: Node> SimNode<N> {
     /// Starts the quarantine if the node needs one, as the first acquire after a restart does.
     pub(crate) fn begin_quarantine(&mut self, now: TrueTime, quarantine_ms: u64) {
         // `check` starts the quarantine as a side effect. Its reply is not needed.
-        let _ = self.data.guard.check(self.wall(now), self.run_id, quarantine_ms);
+        let _ = self.data.guard.check(self.wall(now), self.boot.run_id, quarantine_ms);
     }
 
     /// Returns the true time at which the quarantine ends.

@@ -47,6 +47,8 @@ pub(super) struct SimClient<L> {
     pub(super) acquires_before_restart: u32,
     /// The token of the latest attempt, if a notification triggered it.
     pub(super) notified_attempt: Option<Token>,
+    /// The latest run id that this process knows of each node; 0 for none.
+    pub(super) run_ids: [u64; MAX_NODES],
 
     // These counts identify messages, and so determine their random delays.
     /// The number of requests of each kind that were sent to each node in this acquire.
@@ -72,6 +74,7 @@ impl<L> SimClient<L> {
             acquires_before_recovery: 0,
             acquires_before_restart: 0,
             notified_attempt: None,
+            run_ids: [0; MAX_NODES],
             request_counts: [[0; REQUEST_KINDS]; MAX_NODES],
             notifications: [0; MAX_NODES],
         }
@@ -98,6 +101,7 @@ impl<S: System> World<'_, S> {
     pub(super) fn start_lock(&mut self, client: usize) -> S::Client {
         let config = self.system.configure(client, *self.settings.config(client));
         let mut lock = self.system.client(&config);
+        self.checker.start_process(client, self.settings.has_sockets(client));
 
         if let Some(wait_mode) = self.settings.waiting.mode_of(client) {
             let listens = wait_mode == WaitMode::Listen;
@@ -122,6 +126,7 @@ impl<S: System> World<'_, S> {
         restarted.latest_reading = 0;
         restarted.acquires_before_restart = restarted.acquires;
         restarted.notified_attempt = None;
+        restarted.run_ids = [0; MAX_NODES];
         restarted.timer = Timer::UNSET;
         restarted.worker.is_accessing = false;
 

@@ -69,7 +69,9 @@ impl<S: System> World<'_, S> {
             Stage::Chaos => self.begin_recovery(),
             Stage::Contend | Stage::ContendStarved => self.enter_stage(Stage::Drain),
             Stage::Drain => self.begin_settle(),
-            Stage::Settle if self.settings.queues => self.continue_as(Stage::SettleQueues),
+            Stage::Settle if self.settings.queues || self.settings.reports_restarts => {
+                self.continue_as(Stage::SettleQueues);
+            }
             Stage::Settle | Stage::SettleQueues => self.begin_lone(),
             Stage::Lone | Stage::LoneRelease => self.begin_hung(),
             Stage::Hung => self.end_hung(),

@@ -6,11 +6,12 @@
 //! Times are in nanoseconds, unless their names say otherwise.
 
 use redlatch_core::Config;
+use redlatch_core::internal::restarts::GRACE;
 use redlatch_node::internal::{RESERVATION_MS, WANTED_MS};
 
 use crate::clock::{MICROSECOND, MILLISECOND, SECOND, ms_to_nanos};
 use crate::dice::mix;
-use crate::plan::{self, Fault, FaultKind, Plan, PlanError, ResourceMode, Retries, Shape};
+use crate::plan::{self, Fault, FaultKind, Plan, PlanError, ResourceMode, Retries, Shape, Target};
 use crate::system::{Environment, System};
 
 /// For how long a node reserves a key for a waiter, in nanoseconds.
@@ -65,6 +66,8 @@ pub(super) struct Settings {
     pub(super) quarantine_ms: Option<u64>,
     /// How nodes, links and resources behave for the system under test.
     pub(super) environment: Environment,
+    /// Whether clients can learn of a restart in this run (R23).
+    pub(super) reports_restarts: bool,
     pub(super) fenced: bool,
     pub(super) queues: bool,
     /// How each client waits for a busy lock.
@@ -104,6 +107,7 @@ impl Settings {
             ttl: ms_to_nanos(shape.ttl_ms),
             node_timeout: ms_to_nanos(shape.node_timeout_ms),
             quarantine_ms,
+            reports_restarts: reports_restarts(plan, environment),
             fenced: shape.fenced,
             queues: shape.queues,
             waiting,
@@ -122,6 +126,11 @@ impl Settings {
 
     pub(super) const fn config(&self, client: usize) -> &Config {
         &self.configs[client % 2]
+    }
+
+    /// Returns `true` if the client sees its connections. One with a budget stands for HTTP.
+    pub(super) fn has_sockets(&self, client: usize) -> bool {
+        self.environment.reports_outages && self.waiting.budget_of(client).is_none()
     }
 
     pub(super) const fn round_trip(&self) -> u64 {
@@ -167,9 +176,12 @@ impl Limits {
         let lingering_delay: u64 = plan.faults.iter().map(lingering_delay_of).sum();
 
         // The clients reconnect, wait for everything that the faults have left behind, and retry.
-        let connecting = if environment.has_connections { RECONNECT_TIME } else { 0 };
+        let reconnects = environment.has_connections || environment.reports_outages;
+        let connecting = if reconnects { RECONNECT_TIME } else { 0 };
+        let grace = if reports_restarts(plan, environment) { GRACE.as_nanos() as u64 } else { 0 };
         let leftovers = LEFTOVER_KEY_TTLS * ttl
             + quarantine
+            + grace
             + writer_claim
             + lingering_delay
             + slow_trip_time(shape);
@@ -187,6 +199,16 @@ impl Limits {
             may_starve: may_starve(plan, environment, waiting),
         })
     }
+}
+
+/// Returns `true` if a node restarts, and clients look for that. With a restart guard, they don't.
+fn reports_restarts(plan: &Plan, environment: Environment) -> bool {
+    let is_restart = |fault: &Fault| {
+        matches!(fault.kind, FaultKind::Crash { .. } | FaultKind::Failover)
+            && matches!(fault.target, Target::Node(_) | Target::All)
+    };
+    let is_guarded = plan.shape.restart_guard_ms.is_some();
+    environment.reports_outages && !is_guarded && plan.faults.iter().any(is_restart)
 }
 
 /// Returns `true` if the system has readers. A system with readers always makes client 1 a reader,

@@ -3,6 +3,7 @@
 //! Faults are injected only in the first stage. The other stages check that the lock works again;
 //! `recovery` moves a run from one stage to the next. All times are in nanoseconds.
 
+use redlatch_core::internal::restarts::MIN_DOUBT;
 use redlatch_node::internal::QUEUE_MS;
 
 use crate::clock::MILLISECOND;
@@ -37,7 +38,8 @@ pub(super) enum Stage {
     Drain,
     /// Time passes until every key must have expired.
     Settle,
-    /// Continues `Settle` until the queue entries of crashed clients have expired too.
+    /// Continues `Settle` until the queue entries of crashed clients have expired too, and no
+    /// restarted node is in doubt (R23).
     SettleQueues,
     /// One client acquires a free lock, through a proxy that sends everything twice.
     Lone,
@@ -111,8 +113,8 @@ impl Stage {
                 Some(SLOW_CLOCK_FACTOR * until_free + SETTLE_MARGIN)
             }
             Self::SettleQueues => {
-                let queue_lifetime = SLOW_CLOCK_FACTOR * QUEUE_MS * MILLISECOND;
-                Some(queue_lifetime + limits.lingering_delay)
+                let lifetime = (QUEUE_MS * MILLISECOND).max(MIN_DOUBT.as_nanos() as u64);
+                Some(SLOW_CLOCK_FACTOR * lifetime + limits.lingering_delay)
             }
             // A free lock must be granted without waiting for any node to time out.
             Self::Lone | Self::Hung => Some(settings.node_timeout),

@@ -45,6 +45,7 @@ pub(super) mod topic {
     pub(crate) const SKEW: u64 = 5 << 56;
     pub(crate) const NOTIFICATION: u64 = 6 << 56;
     pub(crate) const INSPECTION: u64 = 7 << 56;
+    pub(crate) const RECONNECT: u64 = 8 << 56;
 }
 
 /// The outcome of a run.
@@ -75,6 +76,8 @@ pub(super) enum Due<R> {
     Notification(Notification),
     /// A read or write arrives at a resource, or its response at the client.
     Access(Access),
+    /// A client may reconnect to a node that has restarted.
+    Reconnect { client: usize, node: usize },
     /// A step of an inspection.
     Inspection(InspectionStep),
     /// A timer of a client's lock or worker fires.
@@ -186,6 +189,7 @@ impl<'a, S: System> World<'a, S> {
         world.schedule.add(0, Due::Inspection(InspectionStep::Begins));
         for client in 0..world.clients.len() {
             world.begin_rest(client);
+            world.meet_all_servers(client);
             world.set_timer(client);
         }
         Ok(world)
@@ -255,6 +259,7 @@ impl<'a, S: System> World<'a, S> {
             Due::Message(message) => self.message_arrives(message),
             Due::Notification(notification) => self.notification_arrives(*notification),
             Due::Access(access) => self.access_arrives(*access),
+            Due::Reconnect { client, node } => self.reconnect(*client, *node),
             Due::Inspection(step) => self.inspect(*step),
             Due::Timer(client) => self.timer_fires(*client),
             Due::Recheck(client) => self.recheck_lease(*client),

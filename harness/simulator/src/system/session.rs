@@ -4,29 +4,49 @@
 //! may still be cleaning up when the next session starts, so a client can have several. The driver
 //! delivers each input to the session that it concerns, the *recipient*, and then collects outputs.
 //!
+//! Like a real driver on sockets, it reports transient failures (R21), restarts (R23) and
+//! unresponsive nodes. A client with a budget of commands stands for HTTP, and reports none.
+//!
 //! Each session is wrapped in a `PlantedSession`, which can add a bug for the harness to find.
 
 use std::ops::{Deref, DerefMut};
+use std::time::Duration;
 
 use redlatch_core::internal::Agreement;
 use redlatch_core::internal::wire::KeyState;
 use redlatch_core::{
-    Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, NodeList, NodeSet, Proposal,
-    QueuePosition, Quorum, Reply, Response, Session, Tally,
+    Cause, CommandId, Config, Event, Execution, Instant, Lease, Loss, NodeId, NodeList, NodeSet,
+    Proposal, QueuePosition, Quorum, Reply, Response, ServerStart, Session, Tally,
 };
 use redlatch_node::Nonce;
 use redlatch_node::internal::Cell;
 
 use crate::history::RequestKind;
-use crate::system::{Client, CoreRequest, Input, Outbox, Request, System};
+use crate::plan::MAX_NODES;
+use crate::system::{Client, CoreRequest, Environment, Input, Outbox, Request, System};
 
 /// A session keeps the driver's error for each failed command. Simulated errors have no content.
 const NO_DETAILS: () = ();
+/// A connection that has had no reply for this long is cold, and gets `OVERTIME` (R21).
+const COLD_AFTER: Duration = Duration::from_secs(1);
+const OVERTIME: Duration = Duration::from_secs(1);
 
 /// Redlatch's lock as drivers run it, in a [`Session`], and the model of its nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sessions {
     pub(crate) bug: SessionBug,
+    /// Whether each client listens for notifications, whatever the run's seed selects.
+    pub(crate) always_listens: bool,
+    pub(crate) ignores_outages: bool,
+}
+
+impl Sessions {
+    /// Sessions whose clients all wait as the native driver does.
+    pub const LISTENING: Self =
+        Self { bug: SessionBug::None, always_listens: true, ignores_outages: false };
+    /// Sessions whose clients notice neither restarts nor transient failures, as over HTTP.
+    pub const WITHOUT_SOCKETS: Self =
+        Self { bug: SessionBug::None, always_listens: false, ignores_outages: true };
 }
 
 impl System for Sessions {
@@ -35,7 +55,11 @@ impl System for Sessions {
     type Node = Cell;
 
     fn client(&self, config: &Config) -> SessionClient {
-        SessionClient::new(config, self.bug)
+        SessionClient::new(config, *self)
+    }
+
+    fn environment(&self) -> Environment {
+        Environment { reports_outages: !self.ignores_outages, ..Environment::CORRECT }
     }
 
     fn node(&self) -> Cell {
@@ -51,7 +75,7 @@ impl System for Sessions {
 #[derive(Debug)]
 pub struct SessionClient {
     config: Config,
-    bug: SessionBug,
+    system: Sessions,
     /// The budget of commands for each acquire; `u32::MAX` for no limit.
     max_commands: u32,
     /// State that all of the client's sessions share, such as the offsets of the nodes' clocks.
@@ -59,6 +83,8 @@ pub struct SessionClient {
     wait_mode: WaitMode,
     /// The latest time that the clock has shown. Drivers read a clock that never goes back.
     now: Instant,
+    /// When each node last replied; `None` if it has refused a connection since.
+    replied_at: [Option<Instant>; MAX_NODES],
     /// The unfinished sessions, oldest first.
     sessions: Vec<ActiveSession>,
     /// Whether the application holds the lock, or waits for the result of an acquire or a release.
@@ -72,7 +98,7 @@ pub struct SessionClient {
 /// How a client waits for a lock that another client holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitMode {
-    /// The simulator chooses the queue position, and the session gets no hints from the nodes.
+    /// The simulator chooses the queue position, and the nodes notify the session.
     AssignedPosition,
     /// The session manages its queue position, and the nodes notify it.
     Listening,
@@ -93,17 +119,20 @@ struct ActiveSession {
 }
 
 impl SessionClient {
-    fn new(config: &Config, bug: SessionBug) -> Self {
+    fn new(config: &Config, system: Sessions) -> Self {
+        let wait_mode =
+            if system.always_listens { WaitMode::Listening } else { WaitMode::AssignedPosition };
         Self {
             config: *config,
-            bug,
+            system,
             max_commands: u32::MAX,
             // Use an unchecked list, which is not compared with other clients' lists. A checked
             // list writes its own mark into each nonce, which would overwrite the bytes that
             // identify the client to the simulator.
             node_list: NodeList::unchecked(config.quorum()),
-            wait_mode: WaitMode::AssignedPosition,
+            wait_mode,
             now: Instant::ZERO,
+            replied_at: [None; MAX_NODES],
             sessions: Vec::new(),
             is_busy: false,
             got_reply: false,
@@ -128,12 +157,15 @@ impl SessionClient {
                 self.deliver_to_latest(|session, now| session.extend(now).unwrap_or(()))
             }
             Input::Release => {
-                self.deliver_to_latest(|session, now| session.release(now).unwrap_or(()))
+                let cold = self.cold_nodes();
+                self.deliver_to_latest(|session, now| {
+                    if session.release(now).is_ok() {
+                        cold.iter().for_each(|node| session.note_cold(node, OVERTIME));
+                    }
+                })
             }
-            Input::Reply { request, reply, .. } => {
-                let recipient = self.deliver_reply(&request, reply);
-                self.got_reply = recipient.is_some();
-                recipient
+            Input::Reply { node, request, reply } => {
+                self.deliver_reply(node, &request, reply, false)
             }
             Input::Notification { node, nonce } => self.deliver_notification(node, nonce),
             // Nothing to deliver: `run_sessions` checks the timers after every input.
@@ -148,7 +180,7 @@ impl SessionClient {
         proposal: Option<Proposal>,
         position: Option<QueuePosition>,
     ) -> usize {
-        let mut session = PlantedSession::new(Session::new(self.config), self.bug);
+        let mut session = PlantedSession::new(Session::new(self.config), self.system.bug);
         session.set_max_commands(self.max_commands);
 
         // A new session is idle, so the acquire cannot fail to start.
@@ -167,6 +199,10 @@ impl SessionClient {
             }
         }
 
+        for node in self.cold_nodes() {
+            session.note_cold(node, OVERTIME);
+        }
+
         self.is_busy = true;
         self.sessions.push(ActiveSession::new(nonce, session));
         self.sessions.len() - 1
@@ -182,28 +218,29 @@ impl SessionClient {
         Some(index)
     }
 
-    fn deliver_reply(&mut self, request: &CoreRequest, reply: Reply) -> Option<usize> {
-        let id = request.id?;
-        let index = self.take_pending(id)?;
+    fn deliver_reply(
+        &mut self,
+        node: usize,
+        request: &CoreRequest,
+        reply: Reply,
+        is_denied: bool,
+    ) -> Option<usize> {
+        // A node adds hints to each request that it runs: its time, and a poller's status.
+        let is_refused = request.hints.is_none() && !is_denied;
+        self.replied_at[node] = (!is_refused).then_some(self.now);
+
+        let recipient = request.id.and_then(|id| self.take_pending(id));
+        self.got_reply = recipient.is_some();
+        let (index, id) = recipient.zip(request.id)?;
+
+        let (unresponsive, has_sockets) = (self.unresponsive_nodes(), self.has_sockets());
         let session = &mut self.sessions[index].session;
-
-        // Hints are the fields that a node adds to its reply: its time, and a poller's status in
-        // the queue.
-        let uses_hints = matches!(self.wait_mode, WaitMode::Listening | WaitMode::Polling);
-        if uses_hints && let Some(hints) = request.hints {
-            session.handle_answer(self.now, &mut self.node_list, id, reply, hints);
-        } else if reply == Reply::Unknown {
-            session.handle_error(self.now, id, request.asked());
-        } else {
-            session.handle_reply(self.now, id, reply);
+        session.set_silent(unresponsive);
+        match request.hints.filter(|_| reply != Reply::Unknown) {
+            Some(hints) => session.handle_answer(self.now, &mut self.node_list, id, reply, hints),
+            None if is_denied => session.handle_denial(self.now, id),
+            None => session.handle_error(self.now, id, request.asked(), is_refused && has_sockets),
         }
-        Some(index)
-    }
-
-    fn deliver_denial(&mut self, request: &CoreRequest) -> Option<usize> {
-        let id = request.id?;
-        let index = self.take_pending(id)?;
-        self.sessions[index].session.handle_denial(self.now, id);
         Some(index)
     }
 
@@ -219,6 +256,27 @@ impl SessionClient {
     /// for it, if any.
     fn take_pending(&mut self, id: CommandId) -> Option<usize> {
         self.sessions.iter_mut().position(|active| active.remove_pending(id))
+    }
+
+    const fn has_sockets(&self) -> bool {
+        !self.system.ignores_outages && self.max_commands == u32::MAX
+    }
+
+    fn cold_nodes(&self) -> NodeSet {
+        let is_cold = |node: &NodeId| {
+            self.replied_at[node.index()].is_none_or(|at| self.now >= at.saturating_add(COLD_AFTER))
+        };
+        self.config.quorum().nodes().iter().filter(|it| self.has_sockets() && is_cold(it)).collect()
+    }
+
+    /// Returns the nodes that have sent no reply since a command that is overdue.
+    fn unresponsive_nodes(&self) -> NodeSet {
+        let shows_silence = |id: &&CommandId| {
+            let is_overdue = self.now >= id.sent().saturating_add(self.config.node_timeout());
+            is_overdue && self.replied_at[id.node().index()].is_none_or(|at| at <= id.sent())
+        };
+        let pending = self.sessions.iter().flat_map(|active| &active.pending);
+        pending.filter(|_| self.has_sockets()).filter(shows_silence).map(|id| id.node()).collect()
     }
 
     /// Collects the outputs of the session that received the input (`recipient`), and of any other
@@ -304,15 +362,37 @@ impl Client for SessionClient {
     fn handle_denial(
         &mut self,
         now: Instant,
-        _: usize,
+        node: usize,
         request: CoreRequest,
         out: &mut Outbox<CoreRequest>,
     ) -> bool {
         self.advance_clock(now);
-        let recipient = self.deliver_denial(&request);
-        self.got_reply = recipient.is_some();
+        let recipient = self.deliver_reply(node, &request, Reply::Unknown, true);
         self.run_sessions(recipient, out);
         true
+    }
+
+    fn handle_server(
+        &mut self,
+        now: Instant,
+        node: usize,
+        start: ServerStart,
+        out: &mut Outbox<CoreRequest>,
+    ) {
+        self.advance_clock(now);
+        let Some(node) = NodeId::new(node) else { return };
+        if self.node_list.note_server(self.now, node, start) {
+            for index in 0..self.sessions.len() {
+                self.sessions[index].session.handle_restart(self.now, node);
+                self.drain_outputs(index, out);
+            }
+        }
+    }
+
+    fn watches(&self, node: usize) -> bool {
+        let watched =
+            self.sessions.iter().flat_map(|it| it.session.watched(self.now, &self.node_list));
+        watched.map(NodeId::index).any(|it| it == node)
     }
 
     fn lose(&mut self, now: Instant, out: &mut Outbox<CoreRequest>) -> bool {
@@ -328,6 +408,7 @@ impl Client for SessionClient {
     }
 
     fn set_waiting(&mut self, listens: bool) {
+        let listens = listens || self.system.always_listens;
         self.wait_mode = if listens { WaitMode::Listening } else { WaitMode::Polling };
     }
 
@@ -432,15 +513,17 @@ impl PlantedSession {
     }
 
     /// Handles any other failure of a command.
-    fn handle_error(&mut self, now: Instant, id: CommandId, command_kind: RequestKind) {
-        if self.bug == SessionBug::OneRelease && command_kind == RequestKind::Release {
+    fn handle_error(&mut self, now: Instant, id: CommandId, kind: RequestKind, is_transient: bool) {
+        if self.bug == SessionBug::OneRelease && kind == RequestKind::Release {
             // Hide the error, so that the session does not retry the release.
             self.session.handle_reply(now, id, Reply::Accepted { fence: None });
-            return;
+        } else if is_transient {
+            // The network may have duplicated the command, and the other copy may have run.
+            self.session.handle_absence(now, id, NO_DETAILS, Execution::MayHaveRun);
+        } else {
+            let is_denied = false;
+            self.session.handle_failure(now, id, NO_DETAILS, is_denied);
         }
-
-        let is_denied = false;
-        self.session.handle_failure(now, id, NO_DETAILS, is_denied);
     }
 
     /// Ends the lease permanently, because the application has seen it expire.

@@ -8,7 +8,7 @@ use redlatch_core::{Config, Fence, Op, Reply, Token};
 use redlatch_node::internal::{Cell, Readers};
 use redlatch_node::{Notify, WallMillis, no_listener};
 
-use crate::system::{CoreRequest, Node, Request, System};
+use crate::system::{CoreRequest, Environment, Node, Request, System};
 
 /// The maximum number of readers that a node stores for one resource.
 const MAX_READERS: usize = 12;
@@ -43,6 +43,10 @@ impl<S: System<Request = CoreRequest>> System for Shared<S> {
 
     fn node(&self) -> SharedCell {
         SharedCell { bug: self.bug, ..SharedCell::default() }
+    }
+
+    fn environment(&self) -> Environment {
+        self.clients.environment()
     }
 
     fn configure(&self, client: usize, config: Config) -> Config {

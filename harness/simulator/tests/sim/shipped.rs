@@ -15,7 +15,7 @@ fn readers_share_a_fence_and_get_a_free_lock_while_a_node_hangs() {
 }
 
 /// Each of these seeds runs into a limitation that docs/protocol.md describes. Only a few of
-/// 100,000 seeds do.
+/// 100,000 seeds do, and these were found with clients that have no sockets.
 #[test]
 fn the_limits_of_the_protocol_are_no_violations() {
     use Profile::{Asynchronous, Synchronous};
@@ -24,7 +24,7 @@ fn the_limits_of_the_protocol_are_no_violations() {
         ("a guarded node goes back to an older fence of readers", 0x126d_6f6a_c57c, Synchronous),
         ("the median clocks of two lists drift apart", 0x126d_6f6a_e75f, Asynchronous),
     ] {
-        let outcome = check(&Plan::draw(seed, profile), &Shared::new(Sessions::default()));
+        let outcome = check(&Plan::draw(seed, profile), &Shared::new(Sessions::WITHOUT_SOCKETS));
         outcome.unwrap_or_else(|failure| panic!("{limit}: {failure}"));
     }
 }

@@ -59,6 +59,33 @@ fn a_node_that_restarts_empty_lets_a_second_holder_in_but_not_past_the_fence() {
     assert!(!coverage.contains(TwoHolders));
 }
 
+/// R23. A client with a budget of commands stands for HTTP, and cannot notice the restart.
+#[test]
+fn the_grace_keeps_a_second_holder_out_after_the_only_node_has_restarted_empty() {
+    let restart = |has_budget: bool| {
+        move |plan: &mut Plan| {
+            // The seed's second bit decides whether the clients have a budget.
+            plan.seed = plan.seed << 2 | u64::from(has_budget) << 1;
+            plan.shape.nodes = 1;
+            let kind = FaultKind::Crash { keep: Keep::Nothing };
+            plan.faults.push(fault(500, 1, Target::Node(0), kind));
+        }
+    };
+    assert!(!shows(Lossy, &[NodeForgot, Postponed], restart(false)).contains(TwoHolders));
+    assert!(!shows(Lossy, &[TwoHolders], restart(true)).contains(Postponed));
+}
+
+/// R21. With a restart guard, no attempt is postponed.
+#[test]
+fn a_call_takes_longer_while_its_nodes_refuse_connections() {
+    let coverage = shows(Synchronous, &[Overtime], |plan| {
+        plan.shape.restart_guard_ms = Some(plan.shape.ttl_ms);
+        let kind = FaultKind::Crash { keep: Keep::All };
+        plan.faults.extend((0..3).map(|node| fault(500, 50, Target::Node(node), kind)));
+    });
+    assert!(!coverage.contains(Postponed));
+}
+
 #[test]
 fn a_node_that_loses_its_fence_numbers_too_counts_on_from_its_clock() {
     shows(Synchronous, &[Quarantined], |plan| {
