@@ -5,9 +5,10 @@ mod world;
 
 use redlatch_core::{Cause, Event, Released};
 use redlatch_simulator::internal::Dice;
-use world::{Blip, Bug, Moment, OVERTIME, Outcome, Scenario};
+use world::{Blip, Moment, OVERTIME, Outcome, Scenario};
 
 use crate::kernel::MS;
+use crate::restarts::plan::Bug;
 use crate::seed::seeds;
 
 const RUNS: u64 = 4_000;

@@ -1,6 +1,7 @@
 //! The applications: locks, jobs, permits and revocations, each with its shipped recipe.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::ops::Range;
 use std::task::{Context, Poll, Waker};
@@ -13,8 +14,8 @@ use redlatch_core::internal::recipes::once::{self, Contest};
 use redlatch_core::internal::recipes::revoke::{RevocationEnd, Survey};
 use redlatch_core::internal::recipes::{Failure, semaphore};
 use redlatch_core::{
-    Cause, Config, Event, Instant, Lease, Loss, NodeId, NodeSet, Op, Proposal, Renewal, Retry,
-    Session, Token, Ttl,
+    Cause, Config, Event, Instant, Lease, Loss, NodeId, NodeSet, Op, Renewal, Retry, Session,
+    Token, Ttl,
 };
 use redlatch_node::Value;
 use redlatch_node::internal::is_reservation;
@@ -22,7 +23,7 @@ use redlatch_simulator::internal::Dice;
 
 use super::plan::{Bug, Call, Kind, NAME, Plan, SECOND};
 use super::world::{Lock, Own, World, encode, wire};
-use crate::kernel::{EPOCH_MS, MS, lend};
+use crate::kernel::{MS, lend};
 
 const KEEP: Duration = Duration::from_hours(1);
 const PERMITS: [&str; 2] = ["permit:1", "permit:2"];
@@ -71,43 +72,49 @@ pub(super) struct Tenure {
 
 /// Runs all calls of `plan`, and returns their outcomes in the same order.
 pub(super) fn run(plan: &Plan) -> Vec<Outcome> {
-    let world = &RefCell::new(World::new(plan));
-    let start = |(index, call): (usize, &Call)| {
+    run_calls(&RefCell::new(World::new(plan)), Caller::run)
+}
+
+/// Runs `application` for each call of the world's plan, and returns the results in that order.
+pub(crate) fn run_calls<'a, 'p, F: Future>(
+    world: &'a RefCell<World<'p>>,
+    application: impl Fn(Caller<'a, 'p>) -> F,
+) -> Vec<F::Output> {
+    let plan = world.borrow().plan;
+    let mut tasks: Vec<_> = plan.clients.iter().map(|_| Vec::new()).collect();
+    for (index, &call) in plan.calls.iter().enumerate() {
         let dice = Dice::new(plan.seed.wrapping_mul(100) + index as u64);
-        Box::pin(Caller { world, call: *call, index, dice, tenure: None }.run())
-    };
-    let mut tasks: Vec<_> = plan.calls.iter().enumerate().map(start).collect();
-    let mut outcomes: Vec<_> = tasks.iter().map(|_| None).collect();
-    for call in &plan.calls {
+        let task = application(Caller { world, call, index, dice, tenure: None });
+        tasks[call.client].push((index, Box::pin(task)));
         world.borrow_mut().kernel.at(call.at, call.client, Own::Wake);
     }
 
-    let context = &mut Context::from_waker(Waker::noop());
-    while outcomes.iter().any(Option::is_none) {
+    let (context, mut results) = (&mut Context::from_waker(Waker::noop()), BTreeMap::new());
+    while results.len() < plan.calls.len() {
         let client = world.borrow_mut().advance().expect("no call hangs");
         let now = world.borrow().kernel.now();
-        for ((task, outcome), call) in tasks.iter_mut().zip(&mut outcomes).zip(&plan.calls) {
-            let is_running = call.at <= now && outcome.is_none();
-            if call.client == client
-                && is_running
+        tasks[client].retain_mut(|(index, task)| {
+            if plan.calls[*index].at <= now
                 && let Poll::Ready(result) = task.as_mut().poll(context)
             {
-                *outcome = Some(result);
+                results.insert(*index, result);
+                return false;
             }
-        }
+            true
+        });
     }
-    outcomes.into_iter().flatten().collect()
+    results.into_values().collect()
 }
 
-struct Caller<'a> {
-    world: &'a RefCell<World<'a>>,
-    call: Call,
+pub(crate) struct Caller<'a, 'p> {
+    pub(crate) world: &'a RefCell<World<'p>>,
+    pub(crate) call: Call,
     index: usize,
     dice: Dice,
     tenure: Option<Tenure>,
 }
 
-impl Caller<'_> {
+impl Caller<'_, '_> {
     async fn run(mut self) -> Outcome {
         let end = match self.call.kind {
             Kind::Write => self.lock(NAME, self.config()).await,
@@ -260,14 +267,7 @@ impl Caller<'_> {
 
     async fn acquire(&mut self, name: &str, config: Config) -> Result<usize, End> {
         let (client, nonce, plan) = (self.call.client, self.nonce(), self.world.borrow().plan);
-        let proposal = Proposal::from_unix_micros(EPOCH_MS * 1_000 + self.now() / 1_000);
-        let lock = self.world.borrow_mut().add(client, name, Session::new(config));
-        self.world.borrow_mut().input(lock, |session, list, now| {
-            session.acquire_on(now, list, nonce, proposal.ok()).expect("it is idle");
-            if plan.clients[client].listens {
-                session.handle_listening(now, config.quorum().nodes());
-            }
-        });
+        let lock = self.world.borrow_mut().acquire(client, name, Session::new(config), nonce, true);
 
         if plan.bug == Some(Bug::FailsInGrace) {
             self.sleep(Duration::from_millis(100)).await;
@@ -343,7 +343,7 @@ impl Caller<'_> {
         if is_lost { End::Lost } else { End::Finished }
     }
 
-    fn release(&self, lock: usize) {
+    pub(crate) fn release(&self, lock: usize) {
         self.world.borrow_mut().input(lock, |session, _, now| _ = session.release(now));
     }
 
@@ -368,7 +368,11 @@ impl Caller<'_> {
     }
 
     /// Sends a command to `nodes`, and waits up to a second for their replies.
-    async fn query(&self, nodes: NodeSet, args: Vec<Vec<u8>>) -> Vec<(NodeId, Option<Value>)> {
+    pub(crate) async fn query(
+        &self,
+        nodes: NodeSet,
+        args: Vec<Vec<u8>>,
+    ) -> Vec<(NodeId, Option<Value>)> {
         let send = |node: NodeId| {
             (node, self.world.borrow_mut().query(self.call.client, node.index(), args.clone()))
         };
@@ -379,7 +383,7 @@ impl Caller<'_> {
         queries.iter().map(|(node, query)| (*node, reply(*query))).collect()
     }
 
-    async fn sleep(&self, duration: Duration) {
+    pub(crate) async fn sleep(&self, duration: Duration) {
         self.within(duration.as_nanos() as u64, |_| false).await;
     }
 
@@ -394,7 +398,7 @@ impl Caller<'_> {
         .await
     }
 
-    async fn until<T>(&self, result: impl Fn(&World<'_>) -> Option<T>) -> T {
+    pub(crate) async fn until<T>(&self, result: impl Fn(&World<'_>) -> Option<T>) -> T {
         poll_fn(|_| result(&self.world.borrow()).map_or(Poll::Pending, Poll::Ready)).await
     }
 
@@ -413,7 +417,7 @@ impl Caller<'_> {
         [(); 16].map(|()| self.dice.next() as u8)
     }
 
-    fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         self.world.borrow().kernel.now()
     }
 

@@ -7,9 +7,9 @@
 //! Not modelled: wrong clocks, append-only files, sentinels, and a host that dies without closing
 //! its connections.
 
-mod calls;
-mod plan;
-mod world;
+pub(crate) mod calls;
+pub(crate) mod plan;
+pub(crate) mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

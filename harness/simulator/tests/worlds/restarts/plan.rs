@@ -4,73 +4,86 @@ use std::ops::Range;
 use std::time::Duration;
 
 use redlatch_core::Retry;
+use redlatch_core::wire::Dialect;
 use redlatch_simulator::internal::Dice;
 
 use crate::kernel::MS;
 
-pub(super) const SECOND: u64 = 1_000 * MS;
+pub(crate) const SECOND: u64 = 1_000 * MS;
 /// Work that stops within this time after its loss has ended before the grace has.
-pub(super) const PROMPT_STOP: u64 = 5 * SECOND;
+pub(crate) const PROMPT_STOP: u64 = 5 * SECOND;
 /// The lock that the calls compete for.
-pub(super) const NAME: &str = "report";
+pub(crate) const NAME: &str = "report";
 const FIRST_CALL_AT: u64 = 100 * MS;
 const CLIENTS: usize = 4;
 
 #[derive(Clone, Debug)]
-pub(super) struct Plan {
-    pub(super) seed: u64,
-    pub(super) nodes: usize,
-    pub(super) node_timeout: u64,
+pub(crate) struct Plan {
+    pub(crate) seed: u64,
+    pub(crate) nodes: usize,
+    pub(crate) node_timeout: u64,
+    pub(crate) dialect: Dialect,
+    /// Whether each delay varies by 30 %. Without that, runs with and without the rule differ only
+    /// by what the rule does.
+    pub(crate) has_jitter: bool,
     /// Until then, the last nodes have another key, so a holder gets only a bare majority.
-    pub(super) leftover_until: u64,
-    pub(super) clients: Vec<Client>,
-    pub(super) crashes: Vec<Crash>,
-    pub(super) calls: Vec<Call>,
-    pub(super) bug: Option<Bug>,
+    pub(crate) leftover_until: u64,
+    pub(crate) clients: Vec<Client>,
+    pub(crate) crashes: Vec<Crash>,
+    pub(crate) calls: Vec<Call>,
+    pub(crate) bug: Option<Bug>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Client {
+pub(crate) struct Client {
     /// Without the rule, a client ignores `INFO`.
-    pub(super) has_rule: bool,
-    pub(super) listens: bool,
+    pub(crate) has_rule: bool,
+    pub(crate) listens: bool,
+    /// Over HTTP, messages overtake each other, and no failure counts as transient.
+    pub(crate) is_http: bool,
     /// How much later than it should a holder reconnects. With `None`, only a command makes it.
-    pub(super) reconnects_after: Option<u64>,
-    pub(super) links: Vec<Link>,
+    pub(crate) reconnects_after: Option<u64>,
+    pub(crate) links: Vec<Link>,
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Link {
-    pub(super) one_way: u64,
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Link {
+    pub(crate) one_way: u64,
     /// The messages of this period arrive at its end.
-    pub(super) stall: Range<u64>,
+    pub(crate) stall: Range<u64>,
+    /// The commands of this period fail without having run.
+    pub(crate) refusal: Range<u64>,
+    /// The commands of this instant run, but their connection breaks before the reply.
+    pub(crate) resets_at: Option<u64>,
+    /// The commands of this instant run, and then their connection loses all messages.
+    pub(crate) dies_at: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Crash {
-    pub(super) node: usize,
-    pub(super) at: u64,
-    pub(super) back_at: u64,
-    pub(super) loading: u64,
+pub(crate) struct Crash {
+    pub(crate) node: usize,
+    pub(crate) at: u64,
+    pub(crate) back_at: u64,
+    pub(crate) loading: u64,
     /// When the node saves the snapshot that it will load. With `None`, it restarts empty.
-    pub(super) saved_at: Option<u64>,
+    pub(crate) saved_at: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Call {
-    pub(super) client: usize,
-    pub(super) at: u64,
-    pub(super) kind: Kind,
-    pub(super) ttl: u64,
-    pub(super) retry: Retry,
-    pub(super) renews: bool,
-    pub(super) work: u64,
+pub(crate) struct Call {
+    pub(crate) client: usize,
+    pub(crate) at: u64,
+    pub(crate) kind: Kind,
+    pub(crate) ttl: u64,
+    pub(crate) retry: Retry,
+    pub(crate) renews: bool,
+    pub(crate) work: u64,
     /// How long the work goes on after its lock is lost.
-    pub(super) stop: u64,
+    pub(crate) stop: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Write,
     Read,
     Job,
@@ -82,7 +95,7 @@ pub(super) enum Kind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Bug {
+pub(crate) enum Bug {
     /// The driver hides rejections from an attempt.
     NoVeto,
     /// The driver presents a restarted server as one that loaded a snapshot some seconds ago.
@@ -99,10 +112,46 @@ pub(super) enum Bug {
     ClockResets,
     /// The driver ends a call whose attempt is postponed.
     FailsInGrace,
+
+    // In `blips`.
+    /// The driver reports no failure as transient.
+    NeverUnavailable,
+    NeverCold,
+    /// The driver reports that every failed command may have run.
+    AlwaysRan,
+    /// The driver reports that no failed command has run.
+    NeverRan,
+    /// When a new connection is ready, the driver wrongly treats that as the reply to a release.
+    AssumesReleases,
+    IgnoresCancel,
+
+    // In `reboots`.
+    DropsRepairs,
+    /// A reader whose attempt has failed leaves the reservations of other readers in the key.
+    KeepsReservations,
+
+    // In `semaphore`.
+    /// Nodes forget the key before each command.
+    AlwaysFree,
+    /// The search gets half of the wait.
+    ShortWait,
+    /// Reads show all permits as taken.
+    NeverFree,
+    /// A call keeps waiting for other permits after its first grant.
+    KeepsSecond,
+    /// Calls on sockets only poll, as calls over HTTP do.
+    NeverQueues,
+    /// A call forgets how long it has waited, so it goes to the back whenever it switches to
+    /// another permit's queue.
+    ForgetsArrival,
+    /// Attempts ignore their limit on requests.
+    NoBudget,
+    /// The last node replies to the reads of all nodes, so one reply counts as a majority.
+    OneReplyIsEnough,
 }
 
 impl Plan {
-    pub(super) fn draw(seed: u64) -> Self {
+    pub(crate) fn draw(seed: u64) -> Self {
         let dice = &mut Dice::new(seed);
         let nodes = dice.pick(&[1, 1, 2, 3, 3, 3, 5]);
         let mut plan = Self::calm(seed, nodes);
@@ -132,13 +181,21 @@ impl Plan {
     }
 
     /// Creates a plan without calls or faults.
-    pub(super) fn calm(seed: u64, nodes: usize) -> Self {
-        let links = vec![Link { one_way: MS, stall: 0..0 }; nodes];
-        let client = Client { has_rule: true, listens: false, reconnects_after: Some(0), links };
+    pub(crate) fn calm(seed: u64, nodes: usize) -> Self {
+        let links = vec![Link { one_way: MS, ..Link::default() }; nodes];
+        let client = Client {
+            has_rule: true,
+            listens: false,
+            is_http: false,
+            reconnects_after: Some(0),
+            links,
+        };
         Self {
             seed,
             nodes,
             node_timeout: 500 * MS,
+            dialect: Dialect::SCRIPTS,
+            has_jitter: false,
             leftover_until: 0,
             clients: vec![client; CLIENTS],
             crashes: Vec::new(),
@@ -147,19 +204,26 @@ impl Plan {
         }
     }
 
-    pub(super) fn without_rule(mut self) -> Self {
+    /// Creates a plan without calls, whose `clients` have these links, with jitter, and no rule.
+    pub(crate) fn with_links(seed: u64, clients: usize, links: Vec<Link>) -> Self {
+        let calm = Self::calm(seed, links.len());
+        let client = Client { has_rule: false, links, ..calm.clients[0] };
+        Self { has_jitter: true, clients: vec![client; clients], ..calm }
+    }
+
+    pub(crate) fn without_rule(mut self) -> Self {
         self.clients.iter_mut().for_each(|client| client.has_rule = false);
         self
     }
 
     /// Returns `true` if a snapshot or a late command may bring back what clients have deleted.
-    pub(super) fn excuses_harm(&self) -> bool {
+    pub(crate) fn excuses_harm(&self) -> bool {
         let rolls_back = self.crashes.iter().any(|it| it.saved_at.is_some_and(|at| at < it.at));
         let mut links = self.clients.iter().flat_map(|client| &client.links);
         rolls_back || links.any(|link| !link.stall.is_empty())
     }
 
-    pub(super) fn loses_data(&self) -> bool {
+    pub(crate) fn loses_data(&self) -> bool {
         self.crashes.iter().any(|crash| crash.saved_at != Some(crash.at))
     }
 
@@ -229,14 +293,14 @@ impl Plan {
 }
 
 impl Link {
-    pub(super) fn stalls_in(&self, period: &Range<u64>) -> bool {
+    pub(crate) fn stalls_in(&self, period: &Range<u64>) -> bool {
         self.stall.start <= period.end && period.start < self.stall.end
     }
 }
 
 impl Call {
     /// A renewed lock whose work stops immediately when it is lost.
-    pub(super) const WRITE: Self = Self {
+    pub(crate) const WRITE: Self = Self {
         client: 0,
         at: 0,
         kind: Kind::Write,
@@ -248,7 +312,7 @@ impl Call {
     };
 
     /// Returns `true` if the call has a deadline that not even the grace may overrun.
-    pub(super) fn has_deadline(&self) -> bool {
+    pub(crate) fn has_deadline(&self) -> bool {
         self.retry == self.retry.ending_in_time()
     }
 

@@ -1,72 +1,89 @@
 //! Nodes that restart, their connections, and a driver with the duties that `Session` lists.
+//!
+//! `blips`, `reboots` and `semaphore` run on this rig too.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use redlatch_core::internal::restarts::Reconnects;
+use redlatch_core::internal::wire::MARKER;
 use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, Wire};
 use redlatch_core::{
-    Command, Event, Execution, Instant, NodeId, NodeList, Op, Quorum, Reply, ServerStart, Session,
-    Token,
+    Command, Event, Execution, Hints, Instant, NodeId, NodeList, Op, Proposal, Quorum, Reply,
+    ServerStart, Token,
 };
-use redlatch_node::{Key, Node, Notified, Value};
+use redlatch_node::internal::Command::DeclareFresh;
+use redlatch_node::{Key, Node, Nonce, Notified, Value, no_listener};
 
 use super::plan::{Bug, Crash, NAME, Plan, SECOND};
 use crate::kernel::{Due, EPOCH_MS, Input, Kernel, MS, Output, lend};
 
 /// The promised grace. The world states it itself, so that a shorter one fails.
-pub(super) const GRACE: u64 = 6 * SECOND;
+pub(crate) const GRACE: u64 = 6 * SECOND;
 /// A new client counts the grace from the server's start. If loading takes longer than this, too
 /// little of the grace is left for a holder to renew and stop.
 const MAX_UNSEEN_LOADING: u64 = 200 * MS;
 
-pub(super) struct World<'a> {
-    pub(super) plan: &'a Plan,
-    pub(super) quorum: Quorum,
-    pub(super) kernel: Kernel<Own>,
-    pub(super) locks: Vec<Lock>,
+/// A session whose errors can become those of a real driver.
+pub(crate) type Session = redlatch_core::Session<&'static str>;
+
+pub(crate) struct World<'a> {
+    pub(crate) plan: &'a Plan,
+    pub(crate) quorum: Quorum,
+    pub(crate) kernel: Kernel<Own>,
+    pub(crate) locks: Vec<Lock>,
     /// The result of each query: `None` while it is pending, and `Some(None)` if it has failed.
-    pub(super) queries: Vec<Option<Option<Value>>>,
-    pub(super) drivers: Vec<Driver>,
-    servers: Vec<Server>,
+    pub(crate) queries: Vec<Option<Option<Value>>>,
+    pub(crate) drivers: Vec<Driver>,
+    pub(crate) servers: Vec<Server>,
+    /// The commands of locks that the nodes have run, in order.
+    pub(crate) executed: Vec<Executed>,
     snapshots: Vec<Node>,
     connections: usize,
+    starts: u64,
 }
 
 /// One session, and what has become of it.
-pub(super) struct Lock {
-    pub(super) client: usize,
-    pub(super) name: String,
-    pub(super) session: Session,
-    pub(super) token: Option<Token>,
-    granted: Option<Token>,
+pub(crate) struct Lock {
+    pub(crate) client: usize,
+    pub(crate) name: String,
+    pub(crate) session: Session,
+    /// The session's commands, and when it has handed each out.
+    pub(crate) commands: Vec<(u64, Command)>,
+    pub(crate) token: Option<Token>,
+    pub(crate) granted: Option<Token>,
     /// The latest event.
-    pub(super) event: Option<Event>,
+    pub(crate) event: Option<Event>,
     /// Whether the client could know of each recent restart at the latest vote on an attempt.
-    pub(super) is_warned: bool,
+    pub(crate) is_warned: bool,
     /// When the latest extension was sent, and the latest that has succeeded.
     extending_from: u64,
-    pub(super) extended_from: u64,
+    pub(crate) extended_from: u64,
     /// The latest end that the lease has ever had.
-    pub(super) promised_until: u64,
+    pub(crate) promised_until: u64,
     /// When the first release after the grant was sent.
-    pub(super) released_at: Option<u64>,
+    pub(crate) released_at: Option<u64>,
+}
+
+pub(crate) struct Executed {
+    pub(crate) at: u64,
+    pub(crate) lock: usize,
+    pub(crate) node: usize,
+    pub(crate) op: Op,
+    pub(crate) reply: Reply,
+    /// Whether the lock's key existed before or after the command.
+    pub(crate) saw_key: bool,
 }
 
 /// An event of this world. Its number identifies a client, unless it names a crash.
-pub(super) enum Own {
+pub(crate) enum Own {
     Wake,
-    Request {
-        node: usize,
-        connection: usize,
-        is_first: bool,
-        args: Vec<Vec<u8>>,
-    },
-    /// `None` if the connection is closed.
+    Request(Request),
+    /// `reply` is `None` if the connection is closed.
     Reply {
         node: usize,
         connection: usize,
-        value: Option<Value>,
+        reply: Option<(Sender, Value)>,
     },
     Reconnect(usize),
     Save(usize),
@@ -74,8 +91,16 @@ pub(super) enum Own {
     Start(usize),
 }
 
-struct Server {
-    data: Node,
+pub(crate) struct Request {
+    node: usize,
+    connection: usize,
+    sender: Sender,
+    sent_at: u64,
+    args: Vec<Vec<u8>>,
+}
+
+pub(crate) struct Server {
+    pub(crate) data: Node,
     is_down: bool,
     /// The crash from which the running process has started.
     crash: Option<Crash>,
@@ -83,8 +108,10 @@ struct Server {
     connections: BTreeSet<(usize, usize)>,
 }
 
-pub(super) struct Driver {
-    pub(super) list: NodeList,
+pub(crate) struct Driver {
+    pub(crate) list: NodeList,
+    /// The number of commands that it has sent, other than `INFO`.
+    pub(crate) requests: u64,
     peers: Vec<Peer>,
 }
 
@@ -93,13 +120,15 @@ pub(super) struct Driver {
 struct Peer {
     /// The number of the open connection, and the senders of its commands in flight.
     connection: Option<(usize, VecDeque<Sender>)>,
+    connected_at: u64,
     reconnects: Reconnects,
     /// The `run_id` of the latest server, and what its `INFO` has shown.
     seen: Option<(String, Evidence)>,
     start: Option<ServerStart>,
 }
 
-enum Sender {
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Sender {
     Info,
     Lock(usize, Command),
     Query(usize),
@@ -118,10 +147,13 @@ enum Evidence {
 }
 
 impl<'a> World<'a> {
-    pub(super) fn new(plan: &'a Plan) -> Self {
+    pub(crate) fn new(plan: &'a Plan) -> Self {
         let quorum = Quorum::of(plan.nodes).expect("1 to 16 nodes");
         let server = |index: usize| {
             let mut data = Node::new(index as u64 + 1);
+            if plan.dialect != Dialect::SCRIPTS {
+                data.run(EPOCH_MS, &DeclareFresh { marker: MARKER }, &mut no_listener);
+            }
             if index >= quorum.majority() && plan.leftover_until > 0 {
                 let expires_at = EPOCH_MS + plan.leftover_until / MS;
                 let key = Key { token: Token::new([0; 16], 1), expires_at };
@@ -131,6 +163,7 @@ impl<'a> World<'a> {
         };
         let driver = |_| Driver {
             list: list(quorum),
+            requests: 0,
             peers: (0..plan.nodes).map(|_| Peer::default()).collect(),
         };
 
@@ -151,12 +184,14 @@ impl<'a> World<'a> {
             drivers: plan.clients.iter().map(driver).collect(),
             servers: (0..plan.nodes).map(server).collect(),
             snapshots: vec![Node::new(1); plan.crashes.len()],
+            executed: Vec::new(),
             connections: 0,
+            starts: 0,
         }
     }
 
     /// Handles the next event, and returns the client whose calls may be able to go on.
-    pub(super) fn advance(&mut self) -> Option<usize> {
+    pub(crate) fn advance(&mut self) -> Option<usize> {
         let (number, due) = self.kernel.advance()?;
         let event = match due {
             Due::Own(event) => event,
@@ -169,38 +204,49 @@ impl<'a> World<'a> {
 
         match event {
             Own::Wake => {}
-            Own::Request { node, connection, is_first, args } => {
-                let value = self.execute(number, node, connection, is_first, &args);
-                self.transmit(number, node, Own::Reply { node, connection, value });
-            }
-            Own::Reply { node, connection, value } => self.receive(number, node, connection, value),
+            Own::Request(request) => self.serve(number, &request),
+            Own::Reply { node, connection, reply } => self.receive(number, node, connection, reply),
             Own::Reconnect(node) if self.is_watched(number, node) => self.connect(number, node),
             Own::Reconnect(_) => {}
             Own::Save(index) => {
                 self.snapshots[index] = self.servers[self.plan.crashes[index].node].data.clone();
             }
             Own::Crash(index) => self.crash(self.plan.crashes[index].node),
-            Own::Start(index) => self.start(index),
+            Own::Start(index) => {
+                self.start(self.plan.crashes[index], self.snapshots[index].clone())
+            }
         }
         Some(number)
+    }
+
+    /// Handles all events up to `at`.
+    pub(crate) fn run_until(&mut self, at: u64) {
+        self.kernel.at(at, 0, Own::Wake);
+        while self.kernel.now() < at {
+            self.advance();
+        }
     }
 
     // The nodes and the network.
 
     /// Returns `true` if a majority has `token` in the key `name`.
-    pub(super) fn is_on_majority(&self, name: &str, token: Token) -> bool {
+    pub(crate) fn is_on_majority(&self, name: &str, token: Token) -> bool {
         let key = |node: usize| self.servers[node].data.key(self.wall(node), name.as_bytes());
         let keys = (0..self.plan.nodes).filter_map(key);
         keys.filter(|key| key.token == token).count() >= self.quorum.majority()
     }
 
     /// Returns `true` if a node that has never restarted has the lock's `token`.
-    pub(super) fn has_promised_key(&self, lock: usize, token: Token) -> bool {
+    pub(crate) fn has_promised_key(&self, lock: usize, token: Token) -> bool {
         let name = self.locks[lock].name.as_bytes();
         let steady =
             self.servers.iter().enumerate().filter(|(_, it)| !it.is_down && it.crash.is_none());
         let mut keys = steady.filter_map(|(node, it)| it.data.key(self.wall(node), name));
         keys.any(|key| key.token == token)
+    }
+
+    pub(crate) fn has_key(&self, node: usize, name: &str) -> bool {
+        self.servers[node].data.key(self.wall(node), name.as_bytes()).is_some()
     }
 
     fn wall(&self, node: usize) -> u64 {
@@ -209,44 +255,78 @@ impl<'a> World<'a> {
         self.kernel.wall() - if is_behind { 60_000 } else { 0 }
     }
 
-    fn crash(&mut self, node: usize) {
+    pub(crate) fn crash(&mut self, node: usize) {
         self.servers[node].is_down = true;
         for (client, connection) in std::mem::take(&mut self.servers[node].connections) {
-            self.transmit(client, node, Own::Reply { node, connection, value: None });
+            self.transmit(client, node, connection, Own::Reply { node, connection, reply: None });
         }
     }
 
-    fn start(&mut self, index: usize) {
-        let crash = self.plan.crashes[index];
+    /// Starts the node of `crash` again, with this `data`.
+    pub(crate) fn start(&mut self, crash: Crash, mut data: Node) {
         self.servers[crash.node].crash = Some(crash);
 
-        let mut data = self.snapshots[index].clone();
-        let run_id = 100 + index as u64;
+        self.starts += 1;
+        let run_id = 100 + self.starts;
         data.restart_at(self.wall(crash.node), run_id, Duration::from_nanos(crash.loading));
         self.servers[crash.node].data = data;
         self.servers[crash.node].is_down = false;
     }
 
-    /// Runs a command. Returns `None` if its connection is refused or closed.
-    fn execute(
-        &mut self,
-        client: usize,
-        node: usize,
-        connection: usize,
-        is_first: bool,
-        args: &[Vec<u8>],
-    ) -> Option<Value> {
-        let (wall, server) = (self.wall(node), &mut self.servers[node]);
-        if is_first && !server.is_down {
+    /// Runs a request unless its link or its connection fails, and sends the reply.
+    fn serve(&mut self, client: usize, request: &Request) {
+        let Request { node, connection, sender, sent_at, .. } = *request;
+        let (plan, server) = (&self.plan.clients[client], &mut self.servers[node]);
+        if (sender == Sender::Info || plan.is_http) && !server.is_down {
             server.connections.insert((client, connection));
         }
-        server.connections.get(&(client, connection))?;
+        let is_open = server.connections.contains(&(client, connection));
 
+        let link = &plan.links[node];
+        let is_repair = matches!(sender, Sender::Lock(_, Command { op: Op::Repair { .. }, .. }));
+        let is_refused =
+            link.refusal.contains(&sent_at) || is_repair && self.has(Bug::DropsRepairs);
+        let value = is_open.then(|| match sender {
+            _ if is_refused => Value::Error("LOADING".to_owned()),
+            Sender::Lock(lock, command) => self.run_command(node, lock, command.op, &request.args),
+            Sender::Info | Sender::Query(_) => self.execute(node, &request.args),
+        });
+
+        let reply = value.filter(|_| link.resets_at != Some(sent_at)).map(|it| (sender, it));
+        if link.dies_at != Some(sent_at) {
+            self.transmit(client, node, connection, Own::Reply { node, connection, reply });
+        }
+    }
+
+    /// Runs a command of a lock, and adds it to `executed`.
+    fn run_command(&mut self, node: usize, lock: usize, op: Op, args: &[Vec<u8>]) -> Value {
+        let (dialect, name) = (self.plan.dialect, self.locks[lock].name.clone());
+        if self.has(Bug::AlwaysFree) {
+            self.servers[node].data.set_key(name.as_bytes(), None);
+        }
+        // A node removes the reservations only if one command both releases and joins the queue.
+        if self.has(Bug::KeepsReservations)
+            && let Op::Release { token, position: Some(_) } = op
+        {
+            self.execute(node, &encode_in(dialect, &name, &Op::Release { token, position: None }));
+        }
+
+        let had_key = self.has_key(node, &name);
+        let value = self.execute(node, args);
+        if !matches!(value, Value::Error(_)) {
+            let (at, (reply, _)) = (self.kernel.now(), decode(dialect, &op, &value));
+            let saw_key = had_key || self.has_key(node, &name);
+            self.executed.push(Executed { at, lock, node, op, reply, saw_key });
+        }
+        value
+    }
+
+    fn execute(&mut self, node: usize, args: &[Vec<u8>]) -> Value {
         let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
-        let mut notified = Vec::new();
-        let value = server.data.execute(wall, &args, &mut |nonce| {
+        let (wall, mut notified) = (self.wall(node), Vec::new());
+        let value = self.servers[node].data.execute(wall, &args, &mut |nonce| {
             let has_nonce = |lock: &Lock| lock.token.is_some_and(|it| it.nonce() == *nonce);
-            notified.extend(self.locks.iter().position(has_nonce));
+            notified.extend(self.locks.iter().rposition(has_nonce));
             Notified::Delivered
         });
 
@@ -254,27 +334,32 @@ impl<'a> World<'a> {
             let delay = self.delay(self.locks[lock].client, node);
             self.kernel.send(None, delay, lock, Due::Input(Input::Notification(id(node))));
         }
-        Some(value)
+        value
     }
 
-    fn transmit(&mut self, client: usize, node: usize, message: Own) {
-        self.kernel.after(self.delay(client, node), client, message);
+    fn transmit(&mut self, client: usize, node: usize, connection: usize, message: Own) {
+        // Each direction of a connection keeps its own order.
+        let direction = 2 * connection + usize::from(matches!(message, Own::Request(_)));
+        let order = (!self.plan.clients[client].is_http).then_some((direction, id(node)));
+        let delay = self.delay(client, node);
+        self.kernel.send(order, delay, client, Due::Own(message));
     }
 
-    /// Returns a message's delay. It has no jitter, so that runs with and without the rule differ
-    /// only by what the rule does.
-    fn delay(&self, client: usize, node: usize) -> u64 {
+    fn delay(&mut self, client: usize, node: usize) -> u64 {
         let (now, link) = (self.kernel.now(), &self.plan.clients[client].links[node]);
-        link.one_way + if link.stall.contains(&now) { link.stall.end - now } else { 0 }
+        let one_way =
+            if self.plan.has_jitter { self.kernel.delay(2 * link.one_way) } else { link.one_way };
+        one_way + if link.stall.contains(&now) { link.stall.end - now } else { 0 }
     }
 
     // The driver.
 
-    pub(super) fn add(&mut self, client: usize, name: &str, session: Session) -> usize {
+    pub(crate) fn add(&mut self, client: usize, name: &str, session: Session) -> usize {
         self.locks.push(Lock {
             client,
             name: name.to_owned(),
             session,
+            commands: Vec::new(),
             token: None,
             granted: None,
             event: None,
@@ -287,7 +372,28 @@ impl<'a> World<'a> {
         self.locks.len() - 1
     }
 
-    pub(super) fn input(
+    /// Starts to acquire the lock `name` in a new `session`, and returns its index in `locks`.
+    pub(crate) fn acquire(
+        &mut self,
+        client: usize,
+        name: &str,
+        session: Session,
+        nonce: Nonce,
+        is_fenced: bool,
+    ) -> usize {
+        let proposal = Proposal::from_unix_micros(EPOCH_MS * 1_000 + self.kernel.now() / 1_000);
+        let proposal = proposal.ok().filter(|_| is_fenced);
+        let (lock, listens) = (self.add(client, name, session), self.plan.clients[client].listens);
+        self.input(lock, |session, list, now| {
+            session.acquire_on(now, list, nonce, proposal).expect("it is idle");
+            if listens {
+                session.handle_listening(now, session.config().quorum().nodes());
+            }
+        });
+        lock
+    }
+
+    pub(crate) fn input(
         &mut self,
         index: usize,
         input: impl FnOnce(&mut Session, &mut NodeList, Instant),
@@ -307,13 +413,8 @@ impl<'a> World<'a> {
                     {
                         lock.released_at.get_or_insert(self.kernel.now());
                     }
-                    let args = encode(&lock.name, &command.op);
-                    self.send(
-                        client,
-                        command.id.node().index(),
-                        Sender::Lock(index, command),
-                        args,
-                    );
+                    lock.commands.push((self.kernel.now(), command));
+                    self.send_command(index, command);
                 }
                 Output::Event(event) => {
                     if let Event::Extended(_) = event {
@@ -330,17 +431,41 @@ impl<'a> World<'a> {
     }
 
     /// Sends a command that belongs to no session, and returns its index in `queries`.
-    pub(super) fn query(&mut self, client: usize, node: usize, args: Vec<Vec<u8>>) -> usize {
+    pub(crate) fn query(&mut self, client: usize, node: usize, args: Vec<Vec<u8>>) -> usize {
+        self.drivers[client].requests += 1;
         self.send(client, node, Sender::Query(self.queries.len()), args);
         self.queries.push(None);
         self.queries.len() - 1
     }
 
+    fn send_command(&mut self, index: usize, command: Command) {
+        let Lock { client, ref name, ref session, .. } = self.locks[index];
+        let node = command.id.node().index();
+        let needs_connection = self.is_dead(client, node) && session.reminder(command.id).is_some();
+
+        // The release of another key stands for the reply that a new connection is ready.
+        let is_assumed = needs_connection && self.has(Bug::AssumesReleases);
+        let args =
+            encode_in(self.plan.dialect, if is_assumed { "ping" } else { name }, &command.op);
+
+        if needs_connection {
+            self.drivers[client].peers[node].connection = None;
+        }
+        self.drivers[client].requests += 1;
+        self.send(client, node, Sender::Lock(index, command), args);
+    }
+
+    fn is_dead(&self, client: usize, node: usize) -> bool {
+        let lifetime = self.drivers[client].peers[node].connected_at..self.kernel.now();
+        self.plan.clients[client].links[node].dies_at.is_some_and(|at| lifetime.contains(&at))
+    }
+
     fn connect(&mut self, client: usize, node: usize) {
-        let connection = &mut self.drivers[client].peers[node].connection;
-        if connection.is_none() {
+        let peer = &mut self.drivers[client].peers[node];
+        if peer.connection.is_none() {
             self.connections += 1;
-            *connection = Some((self.connections, VecDeque::new()));
+            peer.connection = Some((self.connections, VecDeque::new()));
+            peer.connected_at = self.kernel.now();
             self.send(client, node, Sender::Info, vec![b"INFO".into()]);
         }
     }
@@ -350,18 +475,26 @@ impl<'a> World<'a> {
         let open = self.drivers[client].peers[node].connection.as_mut();
         let &mut (connection, ref mut in_flight) = open.expect("it was just opened");
 
-        let is_first = matches!(sender, Sender::Info);
         in_flight.push_back(sender);
-        self.transmit(client, node, Own::Request { node, connection, is_first, args });
+        if !self.is_dead(client, node) {
+            let request = Request { node, connection, sender, sent_at: self.kernel.now(), args };
+            self.transmit(client, node, connection, Own::Request(request));
+        }
     }
 
-    fn receive(&mut self, client: usize, node: usize, connection: usize, value: Option<Value>) {
+    fn receive(
+        &mut self,
+        client: usize,
+        node: usize,
+        connection: usize,
+        reply: Option<(Sender, Value)>,
+    ) {
         let open = &mut self.drivers[client].peers[node].connection;
         let Some((_, in_flight)) = open.as_mut().filter(|it| it.0 == connection) else { return };
 
-        if value.is_some() {
-            let sender = in_flight.pop_front().expect("a command");
-            return self.complete(client, node, sender, value);
+        if let Some((sender, value)) = reply {
+            in_flight.remove(in_flight.iter().position(|it| *it == sender).expect("a command"));
+            return self.complete(client, node, sender, Some(value));
         }
 
         for sender in open.take().into_iter().flat_map(|(_, in_flight)| in_flight) {
@@ -383,7 +516,11 @@ impl<'a> World<'a> {
     }
 
     fn complete(&mut self, client: usize, node: usize, sender: Sender, value: Option<Value>) {
-        // The only error is `LOADING`.
+        // The only error is `LOADING`, and such a command has not run.
+        let may_have_run = value.is_none() && !self.has(Bug::NeverRan) || self.has(Bug::AlwaysRan);
+        let execution = if may_have_run { Execution::MayHaveRun } else { Execution::NotRun };
+        let is_transient = !self.plan.clients[client].is_http && !self.has(Bug::NeverUnavailable);
+
         let value = value.filter(|value| !matches!(value, Value::Error(_)));
         match (sender, value) {
             (Sender::Info, Some(Value::Bytes(info))) => {
@@ -397,16 +534,17 @@ impl<'a> World<'a> {
             (Sender::Query(query), value) => self.queries[query] = Some(value),
             (Sender::Lock(lock, command), Some(value)) => self.answer(lock, command, &value),
             (Sender::Lock(lock, command), None) => self.input(lock, |session, _, now| {
-                session.handle_absence(now, command.id, (), Execution::MayHaveRun);
+                if is_transient {
+                    session.handle_absence(now, command.id, "unavailable", execution);
+                } else {
+                    session.handle_failure(now, command.id, "unavailable", false);
+                }
             }),
         }
     }
 
     fn answer(&mut self, index: usize, Command { id, op, .. }: Command, value: &Value) {
-        let decode = |it: &wire::Value<'_>| {
-            (Dialect::SCRIPTS.decode(&op, it), Dialect::SCRIPTS.hints(&op, it))
-        };
-        let (Answer::Reply(mut reply), hints) = lend(value, decode) else { panic!("{value:?}") };
+        let (mut reply, hints) = decode(self.plan.dialect, &op, value);
 
         let lock = &mut self.locks[index];
         if matches!(op, Op::Acquire { .. }) && lock.session.lease().is_none() {
@@ -462,6 +600,10 @@ impl<'a> World<'a> {
         };
         *seen = Some((run_id.to_owned(), evidence));
     }
+
+    pub(crate) fn has(&self, bug: Bug) -> bool {
+        self.plan.bug == Some(bug)
+    }
 }
 
 impl Driver {
@@ -481,12 +623,27 @@ fn id(node: usize) -> NodeId {
     NodeId::new(node).expect("a node")
 }
 
-pub(super) fn encode(name: &str, op: &Op) -> Vec<Vec<u8>> {
+pub(crate) fn encode(name: &str, op: &Op) -> Vec<Vec<u8>> {
+    encode_in(Dialect::SCRIPTS, name, op)
+}
+
+fn encode_in(dialect: Dialect, name: &str, op: &Op) -> Vec<Vec<u8>> {
     let mut buffer = [0; 512];
-    let args = wire(name).with_hints().encode(op, Form::Sha1, &mut buffer).expect("a command");
+    let wire = wire_in(dialect, name).with_hints();
+    let args = wire.encode(op, Form::Sha1, &mut buffer).expect("a command");
     args.as_slice().iter().map(|arg| arg.to_vec()).collect()
 }
 
-pub(super) fn wire(name: &str) -> Wire<'_> {
-    Wire::new(Keys::new(&[name.as_bytes()]).expect("a name"), Dialect::SCRIPTS).expect("one key")
+fn decode(dialect: Dialect, op: &Op, value: &Value) -> (Reply, Hints) {
+    let decode = |it: &wire::Value<'_>| (dialect.decode(op, it), dialect.hints(op, it));
+    let (Answer::Reply(reply), hints) = lend(value, decode) else { panic!("{value:?}") };
+    (reply, hints)
+}
+
+pub(crate) fn wire(name: &str) -> Wire<'_> {
+    wire_in(Dialect::SCRIPTS, name)
+}
+
+fn wire_in(dialect: Dialect, name: &str) -> Wire<'_> {
+    Wire::new(Keys::new(&[name.as_bytes()]).expect("a name"), dialect).expect("one key")
 }

@@ -4,9 +4,10 @@
 
 mod world;
 
-use world::{Bug, Call, Fault, OUTAGE_AT, Scenario, WAIT};
+use world::{Call, Fault, OUTAGE_AT, Scenario, WAIT};
 
 use crate::kernel::MS;
+use crate::restarts::plan::Bug;
 use crate::seed::seeds;
 
 /// A waiter counts as overtaken if another call is served first, although it began this much later.

@@ -1,24 +1,30 @@
-//! Calls that search for permits with `find_permit`, as the real drivers do, and their nodes.
+//! Calls that search for permits with `find_permit`, as real drivers do, on the rig of `restarts`.
 
 use std::cell::RefCell;
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::collections::BTreeMap;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
-use redlatch_core::internal::load::Link;
+use redlatch_core::internal::load;
 use redlatch_core::internal::recipes::semaphore::Search;
-use redlatch_core::{
-    Command, Event, Hints, Instant, NodeId, NodeList, Op, Quorum, Reply, Session, Token, Ttl,
-};
+use redlatch_core::{Event, NodeId, NodeSet, Token};
+use redlatch_node::{Key, Value};
+use redlatch_simulator::internal::Dice;
 use redlatch_types::internal::find_permit;
 use redlatch_types::{Error, Options, Votes};
 
-use crate::kernel::{Due, Input, Kernel, MS, Node, Output};
+use crate::kernel::{EPOCH_MS, MS};
+use crate::restarts::calls::{Caller, run_calls};
+use crate::restarts::plan::{self, Bug, Link, Plan};
+use crate::restarts::world::{Session, World};
 
 pub(crate) const WAIT: u64 = 10_000 * MS;
 pub(crate) const OUTAGE_AT: u64 = 3_000 * MS;
 const NODES: usize = 3;
+/// A time after the end of any run.
+const NEVER: u64 = 1_000_000_000 * MS;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scenario {
@@ -45,27 +51,6 @@ pub(crate) enum Fault {
     FullAfterOutage,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Bug {
-    /// Nodes forget the key before each command.
-    AlwaysFree,
-    /// The search gets half of the wait.
-    ShortWait,
-    /// Reads show all permits as taken.
-    NeverFree,
-    /// A call keeps waiting for other permits after its first grant.
-    KeepsSecond,
-    /// Calls on sockets only poll, as calls over HTTP do.
-    NeverQueues,
-    /// A call forgets how long it has waited, so it goes to the back whenever it switches to
-    /// another permit's queue.
-    ForgetsArrival,
-    /// Attempts ignore their limit on requests.
-    NoBudget,
-    /// The last node replies to the reads of all nodes, so one reply counts as a majority.
-    OneReplyIsEnough,
-}
-
 /// One call. Times are in ns.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Call {
@@ -80,359 +65,248 @@ pub(crate) struct Call {
     /// Whether the call got a permit although a call that began clearly earlier was in that
     /// permit's queue.
     pub(crate) has_jumped_its_queue: bool,
-    is_dead: bool,
-}
-
-impl Call {
-    const fn is_over(&self) -> bool {
-        self.is_dead || self.released > 0 || self.failed.is_some()
-    }
 }
 
 impl Scenario {
     /// Returns the calls, and how many permits are still taken after the last call.
     pub(crate) fn run(self, seed: u64) -> (Vec<Call>, usize) {
-        let world = &RefCell::new(World {
-            scenario: self,
-            quorum: Quorum::of(NODES).expect("three nodes"),
-            kernel: Kernel::new(seed),
-            nodes: (0..self.permits).map(|_| Default::default()).collect(),
-            used_at: vec![0; self.permits],
-            calls: vec![Call::default(); 200 + 4 * self.permits],
-            locks: Vec::new(),
-        });
+        let plan = self.plan(seed);
+        let world = &RefCell::new(World::new(&plan));
+        let permits: Vec<_> = (1..=self.permits).map(|it| format!("permit:{it}")).collect();
         if self.fault == Some(Fault::FullAfterOutage) {
-            world.borrow_mut().take_all_permits();
+            let key = Key { token: Token::new([0xff; 16], 1), expires_at: EPOCH_MS + 3_600_000 };
+            for server in &mut world.borrow_mut().servers {
+                permits.iter().for_each(|it| server.data.set_key(it.as_bytes(), Some(key)));
+            }
         }
+
+        let semaphore = &Semaphore { scenario: self, permits, waits: RefCell::default() };
+        let mut calls = run_calls(world, |caller| Seeker { semaphore, caller }.run_or_die());
+
+        let world = &mut *world.borrow_mut();
+        world.run_until(world.kernel.now() + 5_000 * MS);
+        for (call, driver) in calls.iter_mut().zip(&world.drivers) {
+            // A real call also spends one request per node on checking that clients agree on the
+            // number of permits.
+            call.requests = driver.requests + NODES as u64;
+        }
+        (calls, semaphore.permits.iter().filter(|it| !is_free(world, it)).count())
+    }
+
+    /// Draws the calls, each of which has its own client.
+    fn plan(self, seed: u64) -> Plan {
+        let links = (0..NODES).map(|node| self.link(node)).collect();
+        let mut plan = Plan::with_links(seed, 200 + 4 * self.permits, links);
+
         let job = if self.permits > 8 { 2_000 * MS } else { 500 * MS };
         let mean = if self.fault == Some(Fault::LongJobs) { job * 157 / 100 } else { job };
         // Compute the mean time between two calls. Add one and a half round trips to the job's
         // duration, because a permit stays taken for that long between two jobs.
         let gap = (mean + self.round_trip_ms * MS * 3 / 2) * 100 / self.load_percent;
-        let (mut at, mut tasks) = (0, Vec::<Option<Pin<Box<dyn Future<Output = ()>>>>>::new());
-        for call in 0..world.borrow().calls.len() {
-            tasks.push(Some(Box::pin(Caller { world, call }.run(job))));
-        }
-        for call in 0..tasks.len() {
-            let kernel = &mut world.borrow_mut().kernel;
-            let chance = kernel.dice.between(1, 1 << 20) as f64 / f64::from(1 << 20);
+
+        let (mut at, mut dice) = (0, Dice::new(!seed));
+        for (index, client) in plan.clients.iter_mut().enumerate() {
+            (client.is_http, client.listens) = (self.is_http, !self.is_http);
+            let chance = dice.between(1, 1 << 20) as f64 / f64::from(1 << 20);
             at += (-chance.ln() * gap as f64) as u64 / self.permits as u64;
-            kernel.at(at, call, Own::Wake);
-            if self.fault == Some(Fault::Deaths) && call % 10 == 0 {
-                kernel.at(at + 400 * MS, call, Own::Death);
-            }
+
+            let is_long = self.fault == Some(Fault::LongJobs) && dice.chance(30);
+            let work = if is_long { 20 * job } else { dice.between(job * 8 / 10, job * 12 / 10) };
+            plan.calls.push(plan::Call { client: index, at, work, ..plan::Call::WRITE });
         }
-        let mut end = u64::MAX;
-        while let Some(call) = { world.borrow_mut().advance(end) } {
-            let context = &mut Context::from_waker(Waker::noop());
-            let has_ended =
-                tasks[call].take_if(|it| it.as_mut().poll(context).is_ready()).is_some();
-            if has_ended && world.borrow().calls.iter().all(Call::is_over) {
-                end = world.borrow().kernel.wall() + 5_000;
-            }
+        Plan { bug: self.bug, ..plan }
+    }
+
+    fn link(self, node: usize) -> Link {
+        let calm = Link { one_way: (self.round_trip_ms * MS).max(MS / 4) / 2, ..Link::default() };
+        match (self.fault, node) {
+            (Some(Fault::Hang), 0) => Link { stall: 0..NEVER, ..calm },
+            (Some(Fault::Outage { hangs: true }), 0) => Link { stall: OUTAGE_AT..NEVER, ..calm },
+            (Some(Fault::Outage { .. }), 0 | 1) => Link { refusal: OUTAGE_AT..NEVER, ..calm },
+            (Some(Fault::FullAfterOutage), _) => Link { refusal: 0..OUTAGE_AT, ..calm },
+            _ => calm,
         }
-        let World { calls, nodes, .. } = &*world.borrow();
-        assert!(calls.iter().all(Call::is_over), "a call hangs");
-        let is_taken = |node: &Node| node.cell.owner(end).is_some();
-        (calls.clone(), nodes.iter().filter(|it| it.iter().any(is_taken)).count())
     }
 }
 
-#[derive(Clone, Copy)]
-struct Caller<'a> {
-    world: &'a RefCell<World>,
-    call: usize,
+/// The state that the calls of a run share.
+struct Semaphore {
+    scenario: Scenario,
+    permits: Vec<String>,
+    /// The locks that wait in a queue, and since when, until their calls drop them or succeed.
+    waits: RefCell<BTreeMap<usize, u64>>,
 }
 
-impl<'a> Caller<'a> {
-    async fn run(self, job: u64) {
-        let (search, work) = {
-            let World { scenario, quorum, kernel, calls, .. } = &mut *self.world.borrow_mut();
-            // Start the count at one request per node. A real call spends those requests on
-            // checking that clients agree on the number of permits.
-            (calls[self.call].began, calls[self.call].requests) = (kernel.now(), NODES as u64);
-            let dice = &mut kernel.dice;
-            let only_polls = scenario.is_http || scenario.bug == Some(Bug::NeverQueues);
-            let link = if only_polls { Link::Requests } else { Link::Sockets };
-            let wait = if scenario.bug == Some(Bug::ShortWait) { WAIT / 2 } else { WAIT };
-            let (wait, seed) = (Duration::from_nanos(wait), dice.next() as u32);
-            let is_long = scenario.fault == Some(Fault::LongJobs) && dice.chance(30);
-            let work = if is_long { 20 * job } else { dice.between(job * 8 / 10, job * 12 / 10) };
-            (Search::new(*quorum, link, scenario.permits, wait, seed), work)
-        };
+/// A running call.
+struct Seeker<'a, 'p> {
+    semaphore: &'a Semaphore,
+    caller: Caller<'a, 'p>,
+}
+
+impl<'p> Seeker<'_, 'p> {
+    async fn run_or_die(self) -> Call {
+        let (mut run, mut death) = (pin!(self.run()), pin!(self.die()));
+        poll_fn(|context| match run.as_mut().poll(context) {
+            Poll::Ready(call) => Poll::Ready(call),
+            Poll::Pending => death.as_mut().poll(context),
+        })
+        .await
+    }
+
+    /// Ends only if the call crashes, which it does only without a key or a command in flight.
+    /// Otherwise its key would stay until it expires, as with any lock.
+    async fn die(&self) -> Call {
+        let plan::Call { client, at: began, .. } = self.caller.call;
+        if self.semaphore.scenario.fault == Some(Fault::Deaths) && client % 10 == 0 {
+            self.caller.sleep(Duration::from_millis(400)).await;
+            let world = self.caller.world.borrow();
+            if world.locks.iter().filter(|it| it.client == client).all(|it| it.session.is_quiet()) {
+                return Call { began, ..Call::default() };
+            }
+        }
+        pending().await
+    }
+
+    async fn run(&self) -> Call {
+        let Scenario { permits, is_http, .. } = self.semaphore.scenario;
+        let (Caller { world, .. }, began) = (&self.caller, self.caller.call.at);
+        let only_polls = is_http || self.has(Bug::NeverQueues);
+        let link = if only_polls { load::Link::Requests } else { load::Link::Sockets };
+        let wait = Duration::from_nanos(if self.has(Bug::ShortWait) { WAIT / 2 } else { WAIT });
+        let seed = world.borrow_mut().kernel.dice.next() as u32;
+        let search = Search::new(world.borrow().quorum, link, permits, wait, seed);
+
         let options = Options::new(Duration::from_secs(3_600));
+        let elapsed = || Duration::from_nanos(self.caller.now() - began);
         let acquire = |permit, options, max| self.acquire(permit, options, max);
         let read = |node, after, _| self.read(node, after);
-        let found = find_permit(search, &options, || self.elapsed(), acquire, read);
-        let (guard, max_requests) = match found.await {
+        let found = find_permit(search, &options, elapsed, acquire, read).await;
+
+        let (now, call) = (self.caller.now(), Call { began, ..Call::default() });
+        let (guard, max_requests) = match found {
             Ok(found) => found,
-            Err(error) => return self.world.borrow_mut().give_up(self.call, &error),
+            Err(error) => {
+                let failed = Some((now, self.longest_free_time()));
+                return Call { failed, is_contended: error.is_contended(), ..call };
+            }
         };
-        self.world.borrow_mut().keep(guard.lock, max_requests);
-        self.sleep(work).await;
-        let World { calls, kernel, .. } = &mut *self.world.borrow_mut();
-        calls[self.call].released = kernel.now();
+        world.borrow_mut().locks[guard.lock].session.set_max_commands(max_requests);
+        self.semaphore.waits.borrow_mut().remove(&guard.lock);
+        let has_jumped_its_queue = self.has_earlier_waiter(guard.lock);
+
+        self.caller.sleep(Duration::from_nanos(self.caller.call.work)).await;
+        self.caller.release(guard.lock);
+        Call { granted: Some(now), released: self.caller.now(), has_jumped_its_queue, ..call }
     }
 
-    async fn sleep(self, nanos: u64) {
-        let now = || self.world.borrow().kernel.now();
-        let at = now() + nanos;
-        self.world.borrow_mut().kernel.at(at, self.call, Own::Wake);
-        poll_fn(|_| if now() < at { Poll::Pending } else { Poll::Ready(()) }).await;
+    async fn acquire(
+        &self,
+        permit: usize,
+        options: Options,
+        max: u32,
+    ) -> Result<Guard<'_, 'p>, Error> {
+        let lock = self.start_acquire(&self.semaphore.permits[permit - 1], options, max);
+        let guard = Guard { seeker: self, lock };
+        let is_result = |event: &Event| matches!(event, Event::Granted(_) | Event::Failed { .. });
+        let result = self.caller.until(|world| world.locks[lock].event.filter(is_result)).await;
+        let Event::Failed { cause, .. } = result else { return Ok(guard) };
+
+        let nodes = ["a", "b", "c"].map(Into::into).into_iter();
+        let votes = Votes::of(nodes, &self.caller.world.borrow().locks[lock].session);
+        Err(Error::of(cause, "permit".into(), votes))
     }
 
-    fn elapsed(self) -> Duration {
-        let world = self.world.borrow();
-        Duration::from_nanos(world.kernel.now() - world.calls[self.call].began)
-    }
+    fn start_acquire(&self, name: &str, options: Options, max_requests: u32) -> usize {
+        let (is_http, client) = (self.semaphore.scenario.is_http, self.caller.call.client);
+        let (can_wait, waited) = (options.can_wait(), options.waited());
+        let world = &mut *self.caller.world.borrow_mut();
 
-    async fn acquire(self, permit: usize, options: Options, max: u32) -> Result<Guard<'a>, Error> {
-        let lock = self.world.borrow_mut().acquire(self.call, permit - 1, options, max);
-        let guard = Guard { world: self.world, lock };
-        let result = || self.world.borrow_mut().locks[lock].result.take();
-        poll_fn(|_| result().map_or(Poll::Pending, Poll::Ready)).await.map(|()| guard)
-    }
-
-    async fn read(self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
-        self.sleep(after.as_nanos() as u64).await;
-        self.world.borrow_mut().calls[self.call].requests += 1;
-        let reads_last = self.world.borrow().scenario.bug == Some(Bug::OneReplyIsEnough);
-        let node = NodeId::new(NODES - 1).filter(|_| reads_last).unwrap_or(node);
-        if self.world.borrow().is_down(node) {
-            return None;
-        }
-        if self.world.borrow().hangs(node) {
-            self.sleep(1_000 * MS).await;
-            return None;
-        }
-        let delay = self.world.borrow_mut().delay();
-        self.sleep(delay).await;
-        let values = self.world.borrow().read(node);
-        self.sleep(delay).await;
-        Some(values)
-    }
-}
-
-struct Guard<'a> {
-    world: &'a RefCell<World>,
-    lock: usize,
-}
-
-impl Drop for Guard<'_> {
-    fn drop(&mut self) {
-        let world = &mut *self.world.borrow_mut();
-        world.locks[self.lock].waits_since = None;
-        let is_second = world.calls[world.locks[self.lock].call].released == 0;
-        if !(is_second && world.scenario.bug == Some(Bug::KeepsSecond)) {
-            world.input(self.lock, |session, now| _ = session.release(now));
-        }
-    }
-}
-
-/// One acquire of a call.
-struct Lock {
-    call: usize,
-    permit: usize,
-    /// When the acquire began to wait; `None` once its call has dropped it.
-    waits_since: Option<u64>,
-    session: Session<&'static str>,
-    result: Option<Result<(), Error>>,
-}
-
-/// An event of this world. Its number identifies a call.
-enum Own {
-    Wake,
-    Death,
-}
-
-struct World {
-    scenario: Scenario,
-    quorum: Quorum,
-    kernel: Kernel<Own>,
-    /// The nodes' data, indexed by permit and then by node. `used_at` has, for each permit, the
-    /// last time at which a command saw a key.
-    nodes: Vec<[Node; NODES]>,
-    used_at: Vec<u64>,
-    calls: Vec<Call>,
-    locks: Vec<Lock>,
-}
-
-impl World {
-    /// Handles events until one belongs to a call that has not crashed (`Fault::Deaths`), and
-    /// returns that call so that its future can be polled.
-    ///
-    /// Returns `None` once the wall clock reaches `end`, or no events are left.
-    fn advance(&mut self, end: u64) -> Option<usize> {
-        loop {
-            let (number, due) = self.kernel.advance().filter(|_| self.kernel.wall() < end)?;
-            let call = if let Due::Own(_) = due { number } else { self.locks[number].call };
-            let list = &mut NodeList::unchecked(self.quorum);
-            match due {
-                Due::Command(command) => self.run_command(number, command),
-                Due::Input(it) => self.input(number, |session, now| it.apply(session, list, now)),
-                // Crash the call only if it has no key and no command in flight. Otherwise its key
-                // would stay until it expires, as with any lock.
-                Due::Own(Own::Death) => {
-                    let mut locks = self.locks.iter().filter(|it| it.call == call);
-                    self.calls[call].is_dead = self.calls[call].granted.is_none()
-                        && locks.all(|it| it.session.is_quiet() && it.session.lease().is_none());
-                }
-                Due::Own(Own::Wake) => {}
-            }
-            if !self.calls[call].is_dead {
-                return Some(call);
-            }
-        }
-    }
-
-    fn take_all_permits(&mut self) {
-        let ttl = Ttl::from_millis(3_600_000).expect("an hour");
-        let op = Op::Acquire { token: Token::new([0xff; 16], 1), ttl, proposal: None };
-        for Node { cell, readers } in self.nodes.iter_mut().flatten() {
-            readers.apply(cell, self.kernel.wall(), &op, &mut |_| unreachable!("nobody waits"));
-        }
-    }
-
-    fn acquire(&mut self, call: usize, permit: usize, options: Options, max: u32) -> usize {
-        let (Scenario { is_http, bug, .. }, waited) = (self.scenario, options.waited());
-        let waits_since = options.can_wait().then_some(self.kernel.now());
         let timeout = Duration::from_millis(if is_http { 1_500 } else { 500 });
-        let config = options.after(waited).node_timeout(timeout).config(self.quorum);
+        let config = options.after(waited).node_timeout(timeout).config(world.quorum);
         let mut session = Session::new(config.expect("legal options"));
-        if is_http && bug != Some(Bug::NoBudget) {
-            session.set_max_commands(max);
+        if is_http && !self.has(Bug::NoBudget) {
+            session.set_max_commands(max_requests);
         }
-        let (lock, quorum) = (self.locks.len(), self.quorum);
-        self.locks.push(Lock { call, permit, waits_since, session, result: None });
-        // Collect the nodes that hang, to pass them to the session. This models a client on
-        // sockets, which remembers which nodes are unresponsive.
-        let silent = quorum.nodes().iter().filter(|node| self.hangs(*node)).collect();
-        // Use a random nonce, because a lock derives its retry delays from its nonce.
-        let nonce = (u128::from(self.kernel.dice.next()) << 64 | lock as u128).to_be_bytes();
-        let waited = if bug == Some(Bug::ForgetsArrival) { Duration::ZERO } else { waited };
-        self.input(lock, |session, now| {
-            session.acquire_on(now, &NodeList::unchecked(quorum), nonce, None).expect("it is idle");
-            session.set_waited(waited);
-            if !is_http {
-                session.handle_listening(now, quorum.nodes());
-                session.set_silent(silent);
-            }
-        });
+
+        let nonce = [(); 16].map(|()| world.kernel.dice.next() as u8);
+        let (lock, now) = (world.acquire(client, name, session, nonce, false), world.kernel.now());
+        let session = &mut world.locks[lock].session;
+        session.set_waited(if self.has(Bug::ForgetsArrival) { Duration::ZERO } else { waited });
+        if !is_http {
+            // A client on sockets remembers which nodes are unresponsive.
+            let links = &world.plan.clients[client].links;
+            let hangs = |node: &NodeId| links[node.index()].stall.contains(&now);
+            session.set_silent(world.quorum.nodes().iter().filter(hangs).collect());
+        }
+
+        if can_wait {
+            self.semaphore.waits.borrow_mut().insert(lock, now);
+        }
         lock
     }
 
-    fn keep(&mut self, lock: usize, max_requests: u32) {
-        self.locks[lock].session.set_max_commands(max_requests);
-        let call = self.locks[lock].call;
-        self.calls[call].granted = Some(self.kernel.now());
-        self.calls[call].has_jumped_its_queue = self.has_earlier_waiter(&self.locks[lock]);
+    async fn read(&self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
+        self.caller.sleep(after).await;
+        let last = NodeId::new(NODES - 1).filter(|_| self.has(Bug::OneReplyIsEnough));
+        let nodes = NodeSet::from_iter([last.unwrap_or(node)]);
+        let names = self.semaphore.permits.iter().map(String::as_str);
+        let read = ["MGET"].into_iter().chain(names).map(Vec::from).collect();
+
+        let (_, value) = self.caller.query(nodes, read).await.pop()?;
+        let Value::Array(keys) = value? else { return None };
+        let free = if self.has(Bug::NeverFree) { vec![1] } else { Vec::new() };
+        let text = |key| if let Value::Bytes(it) = key { it } else { free.clone() };
+        Some(keys.into_iter().map(text).collect())
     }
 
-    fn has_earlier_waiter(&self, winner: &Lock) -> bool {
+    fn has_earlier_waiter(&self, winner: usize) -> bool {
         // Allow a margin in each comparison below: joining a queue, leaving it and taking a permit
         // each need a few round trips.
-        let margin = (10 + 4 * self.scenario.round_trip_ms) * MS;
-        let now = self.kernel.now();
+        let margin = (10 + 4 * self.semaphore.scenario.round_trip_ms) * MS;
+        let (now, world) = (self.caller.now(), self.caller.world.borrow());
 
-        self.locks.iter().filter(|it| it.permit == winner.permit).any(|other| {
-            let call = &self.calls[other.call];
-            let has_joined = other.waits_since.is_some_and(|since| since + margin < now);
-            let is_waiting = call.granted.is_none() && !call.is_dead;
-            let has_time = now + margin < call.began + WAIT;
-            let is_earlier = call.began + margin < self.calls[winner.call].began;
-            has_joined && is_waiting && has_time && is_earlier
+        self.semaphore.waits.borrow().iter().any(|(&other, since)| {
+            let began = world.plan.calls[world.locks[other].client].at;
+            let is_same_queue = world.locks[other].name == world.locks[winner].name;
+            let has_joined = since + margin < now;
+            let has_time = now + margin < began + WAIT;
+            let is_earlier = began + margin < self.caller.call.at;
+            is_same_queue && has_joined && has_time && is_earlier
         })
     }
 
-    fn give_up(&mut self, call: usize, error: &Error) {
-        let (now, wall) = (self.kernel.now(), self.kernel.wall());
-        let is_free =
-            |it: &usize| self.nodes[*it].iter().all(|node| node.cell.owner(wall).is_none());
-        let free_for = (0..self.nodes.len()).filter(is_free).map(|it| now - self.used_at[it]).max();
-        self.calls[call].failed = Some((now, free_for.unwrap_or(0)));
-        self.calls[call].is_contended = error.is_contended();
+    /// Returns the longest time for which no command has seen a key of a permit that is free now.
+    fn longest_free_time(&self) -> u64 {
+        let world = &*self.caller.world.borrow();
+        let free_time = |name: &String| {
+            let mut uses = world.executed.iter().filter(|it| it.saw_key);
+            let last_use = uses.rfind(|it| world.locks[it.lock].name == *name);
+            world.kernel.now() - last_use.map_or(0, |it| it.at)
+        };
+        let free = self.semaphore.permits.iter().filter(|it| is_free(world, it));
+        free.map(free_time).max().unwrap_or(0)
     }
 
-    fn input(&mut self, lock: usize, input: impl FnOnce(&mut Session<&'static str>, Instant)) {
-        let call = self.locks[lock].call;
-        if self.calls[call].is_dead {
-            return;
-        }
-        input(&mut self.locks[lock].session, self.kernel.instant());
-        while let Some(output) = self.kernel.poll(lock, &mut self.locks[lock].session) {
-            let Lock { session, result, .. } = &mut self.locks[lock];
-            match output {
-                Output::Command(command) => {
-                    self.calls[call].requests += 1;
-                    self.send(lock, command.id.node(), Due::Command(command));
-                }
-                Output::Event(Event::Granted(_)) => *result = Some(Ok(())),
-                Output::Event(Event::Failed { cause, .. }) => {
-                    let votes = Votes::of(["a", "b", "c"].map(Into::into).into_iter(), session);
-                    *result = Some(Err(Error::of(cause, "permit".into(), votes)));
-                }
-                Output::Event(_) => {}
-            }
-        }
+    fn has(&self, bug: Bug) -> bool {
+        self.semaphore.scenario.bug == Some(bug)
     }
+}
 
-    fn send(&mut self, lock: usize, node: NodeId, due: Due<Own>) {
-        let delay = self.delay();
-        let connection = (!self.scenario.is_http).then_some((self.locks[lock].call, node));
-        match due {
-            Due::Command(Command { id, .. }) if self.is_down(node) => {
-                let refusal = Input::Answer(id, Reply::Unknown, Hints::default());
-                self.kernel.send(None, 0, lock, Due::Input(refusal));
-            }
-            _ if self.hangs(node) => {}
-            Due::Command(_) | Due::Input(_) | Due::Own(_) => {
-                self.kernel.send(connection, delay, lock, due)
-            }
-        }
-    }
+/// An acquire of one permit. Dropping it cancels the acquire, or releases the permit.
+struct Guard<'a, 'p> {
+    seeker: &'a Seeker<'a, 'p>,
+    lock: usize,
+}
 
-    fn run_command(&mut self, lock: usize, Command { id, op, .. }: Command) {
-        let (wall, node, permit) = (self.kernel.wall(), id.node(), self.locks[lock].permit);
-        let state = &mut self.nodes[permit][node.index()];
-        if self.scenario.bug == Some(Bug::AlwaysFree) {
-            state.cell.key = None;
+impl Drop for Guard<'_, '_> {
+    fn drop(&mut self) {
+        self.seeker.semaphore.waits.borrow_mut().remove(&self.lock);
+        if !self.seeker.has(Bug::KeepsSecond) {
+            self.seeker.caller.release(self.lock);
         }
-        let had_key = state.cell.owner(wall).is_some();
-        let (answer, notified) = self.kernel.execute(state, wall, id, &op);
-        if had_key || state.cell.owner(wall).is_some() {
-            self.used_at[permit] = self.kernel.now();
-        }
-        for waiter in notified {
-            self.send(waiter, node, Due::Input(Input::Notification(node)));
-        }
-        self.send(lock, node, answer);
     }
+}
 
-    fn read(&self, node: NodeId) -> Vec<Vec<u8>> {
-        let free = if self.scenario.bug == Some(Bug::NeverFree) { vec![1] } else { Vec::new() };
-        let owners = self.nodes.iter().map(|it| it[node.index()].cell.owner(self.kernel.wall()));
-        owners.map(|owner| owner.map_or(free.clone(), |it| it.to_hex().into())).collect()
-    }
-
-    fn hangs(&self, node: NodeId) -> bool {
-        let has_begun = self.kernel.now() >= OUTAGE_AT;
-        match self.scenario.fault {
-            Some(Fault::Hang) => node.index() == 0,
-            Some(Fault::Outage { hangs }) => has_begun && hangs && node.index() == 0,
-            Some(Fault::LongJobs | Fault::Deaths | Fault::FullAfterOutage) | None => false,
-        }
-    }
-
-    fn is_down(&self, node: NodeId) -> bool {
-        let has_begun = self.kernel.now() >= OUTAGE_AT;
-        match self.scenario.fault {
-            Some(Fault::Outage { .. }) => has_begun && node.index() < 2 && !self.hangs(node),
-            Some(Fault::FullAfterOutage) => !has_begun,
-            Some(Fault::LongJobs | Fault::Hang | Fault::Deaths) | None => false,
-        }
-    }
-
-    fn delay(&mut self) -> u64 {
-        self.kernel.delay((self.scenario.round_trip_ms * MS).max(MS / 4))
-    }
+fn is_free(world: &World<'_>, permit: &str) -> bool {
+    !(0..NODES).any(|node| world.has_key(node, permit))
 }
