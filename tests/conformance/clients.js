@@ -26,10 +26,10 @@ export function has(who, call) {
     if (who === "command") return call.op !== "crowd";
     if (who !== "endpoint") return true;
 
-    // An endpoint has no recipes, no inspection and no defaults, and one resource for each lock.
-    // Its driver here passes no lock on.
-    const lacksSetting = ["plain", "defaultWait", "defaultHold"].some((it) => it in call);
-    return ["lock", "extend", "crowd"].includes(call.op) && !lacksSetting && !Array.isArray(call.name);
+    // An endpoint has no recipes but jobs, no inspection and no defaults, and one resource and a
+    // fence for each lock. Its driver here passes no lock on.
+    const lacksSetting = ["plain", "defaultWait", "defaultHold"].some((it) => it in call) || (call.op === "once" && call.fence === false);
+    return ["lock", "extend", "crowd", "once"].includes(call.op) && !lacksSetting && !Array.isArray(call.name);
 }
 
 export const clients = {

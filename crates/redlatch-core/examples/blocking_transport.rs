@@ -7,7 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, mpsc};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
+use redlatch_core::embed::{self, Action, ConnectionId, Endpoint, LockId};
 use redlatch_core::{Config, Event, Instant, Loss, Ttl};
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -50,7 +50,12 @@ impl Guard {
     /// Returns the remaining validity, or zero once the lock is lost. Check it before each step
     /// that must not happen twice.
     pub(crate) fn remaining(&self) -> Duration {
-        self.driver.with(|state| state.endpoint.remaining(now(), self.lock))
+        self.with(|endpoint, lock| endpoint.remaining(now(), lock))
+    }
+
+    /// Calls the endpoint about this lock, for example to `finish` a job.
+    pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Endpoint, LockId) -> T) -> T {
+        self.driver.with(|state| call(&mut state.endpoint, self.lock))
     }
 
     /// Extends the lock to at least `ttl` from now.
@@ -124,10 +129,18 @@ impl Driver {
     }
 
     pub(crate) fn acquire(self: &Arc<Self>, name: &str, config: Config) -> Result<Guard, Error> {
+        self.begin(|it, now, random, unix_time| it.acquire(now, name, config, random, unix_time))
+    }
+
+    /// Waits for the lock that `call` starts, with `acquire` or `compete`.
+    pub(crate) fn begin(
+        self: &Arc<Self>,
+        call: impl FnOnce(&mut Endpoint, Instant, [u8; 16], Duration) -> Result<LockId, embed::Error>,
+    ) -> Result<Guard, Error> {
         let random = random_bytes()?;
         let unix_time = UNIX_EPOCH.elapsed()?;
         let (lock, decided) = self.with(|state| {
-            let lock = state.endpoint.acquire(now(), name, config, random, unix_time);
+            let lock = call(&mut state.endpoint, now(), random, unix_time);
             lock.map(|lock| (lock, state.next_result(lock)))
         })?;
 

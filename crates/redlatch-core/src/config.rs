@@ -38,7 +38,7 @@ pub struct Config {
     /// Set only for the winner of a job that runs once.
     heartbeats: Option<Heartbeats>,
     /// How long after its postponement an attempt may be repeated (R23). It is `u32::MAX` except
-    /// for a job that runs once: see `recipes::once::of_run` for the reason.
+    /// for a job that runs once: see `recipes::once::winner` for the reason.
     max_postponement_ms: u32,
     is_shared: bool,
     /// See [`Self::running_work`].

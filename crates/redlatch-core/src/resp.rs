@@ -5,6 +5,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::{fmt, mem};
 
+use crate::wire::Value;
+
 /// The maximum length of a line. Redis's longest error, about protected mode, is a third as long.
 const MAX_LINE_BYTES: usize = 4_096;
 const MAX_INTEGERS: i64 = 16;
@@ -25,6 +27,24 @@ pub enum Frame {
     Invalid,
 }
 
+impl Frame {
+    /// Passes the reply to `read`, in the form that [`wire`](crate::wire) decodes.
+    pub(crate) fn lend<T>(&self, read: impl FnOnce(&Value<'_>) -> T) -> T {
+        match self {
+            Self::Ok => read(&Value::Bytes(b"OK")),
+            Self::Integers(items) => {
+                read(&Value::Array(&Vec::from_iter(items.iter().copied().map(Value::Int))))
+            }
+            Self::Item(item) => read(&item.value()),
+            Self::Items(items) => {
+                read(&Value::Array(&Vec::from_iter(items.iter().map(Item::value))))
+            }
+            Self::Error(error) => read(&Value::Error(error.as_bytes())),
+            Self::Invalid => read(&Value::Error(b"")),
+        }
+    }
+}
+
 /// A value that is not an array.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Item {
@@ -33,11 +53,21 @@ pub enum Item {
     Text(Vec<u8>),
 }
 
+impl Item {
+    fn value(&self) -> Value<'_> {
+        match self {
+            Self::Nil => Value::Nil,
+            Self::Integer(integer) => Value::Int(*integer),
+            Self::Text(text) => Value::Bytes(text),
+        }
+    }
+}
+
 /// Splits the bytes of one connection into replies. By default, it accepts only replies to the
 /// handshake and to lock commands.
 #[derive(Default)]
 pub struct Parser {
-    takes_all: bool,
+    pub(crate) takes_all: bool,
     /// The current line or string.
     bytes: Vec<u8>,
     /// How many bytes the current string still lacks, including the final CRLF.

@@ -7,12 +7,13 @@ use std::time::Duration;
 use redlatch_core::internal::connecting::TwoDatabases;
 use redlatch_core::internal::inspection::{FOREIGN_TEXT, QUARANTINE_TEXT, RECORD_TEXT};
 use redlatch_core::internal::load::OVERLOADED;
-use redlatch_core::internal::recipes::once::RUNS_AGAIN_IN;
+use redlatch_core::internal::recipes::once::{RUNS_AGAIN_IN, Verdict};
 use redlatch_core::internal::recipes::{Failure, is_suspension};
 use redlatch_core::internal::restarts::{VETO_ADVICE, VETO_TEXT};
 use redlatch_core::wire::{KeysError, WireError};
 use redlatch_core::{Cause, ConfigError, Loss, Obstacle, ProposalError, QuorumError, TtlError};
 
+use crate::Outcome;
 use crate::holder::Holder;
 use crate::human::Human;
 use crate::resources::Resources;
@@ -273,30 +274,25 @@ impl Error {
         }
     }
 
-    /// Converts the error of a job's last attempt into [`Error::Blocked`], keeping its votes.
-    #[must_use]
-    pub fn blocked(
-        self,
-        resources: Resources,
-        obstacle: Obstacle,
-        retry_after: Option<Duration>,
-    ) -> Self {
-        let votes = self.votes().cloned().unwrap_or(Votes::new(Vec::new()));
-        Self::Blocked { resources, obstacle, retry_after, votes }
-    }
-
-    /// Converts `AtRisk` to `NoQuorum`, and returns other errors unchanged. A `once` call uses this
-    /// when it has claimed a job, but fails to extend the claim's lock.
-    #[must_use]
-    pub fn not_prolonged(self) -> Self {
-        let Self::AtRisk { resources, votes, .. } = self else { return self };
-        Self::NoQuorum { resources, votes }
+    /// Returns the outcome of a job that was skipped, if that is why its acquire has failed.
+    pub fn into_outcome<T>(self) -> Result<Outcome<T>, Self> {
+        match self.votes().and_then(|votes| votes.verdict) {
+            Some(Verdict::Done) => Ok(Outcome::DoneElsewhere),
+            Some(Verdict::Running) => Ok(Outcome::RunningElsewhere),
+            Some(Verdict::Blocked(_) | Verdict::Overloaded) | None => Err(self),
+        }
     }
 
     /// Creates the error for an acquire of `resources` that failed with `cause`.
     #[must_use]
     pub fn of(cause: Cause, resources: Resources, votes: Votes) -> Self {
         match cause {
+            _ if votes.verdict == Some(Verdict::Overloaded) => Self::Overloaded { resources },
+            Cause::Contended { retry_after }
+                if let Some(Verdict::Blocked(obstacle)) = votes.verdict =>
+            {
+                Self::Blocked { resources, obstacle, retry_after, votes }
+            }
             Cause::Contended { retry_after } => {
                 let holder = Holder::of_content(votes.content);
                 Self::Contended { resources, retry_after, holder, votes }

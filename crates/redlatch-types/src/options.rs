@@ -3,7 +3,8 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use redlatch_core::internal::recipes::{NOT_SHARED, lead, once};
+use redlatch_core::internal::recipes::once::{self, Terms};
+use redlatch_core::internal::recipes::{NOT_SHARED, lead};
 use redlatch_core::internal::settings;
 use redlatch_core::wire::Dialect;
 use redlatch_core::{Config, Drift, Quorum, Retry, Ttl};
@@ -52,18 +53,7 @@ enum Renew {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Lock,
-    /// A short lock with which `once` tries to claim a run of a job.
-    Claim {
-        keep: Duration,
-        outage_wait: Duration,
-        begin_within: Duration,
-    },
-    /// The lock of the client that has won a run of a job. The fields are the arguments of
-    /// [`once::winner`].
-    Winner {
-        keep: Duration,
-        is_metered: bool,
-    },
+    Job(Terms),
     /// A semaphore call searches for a permit with several acquires, and this is one of them.
     /// `waited` is how long the call has waited so far.
     Search {
@@ -344,21 +334,15 @@ impl Options {
         Self { renewal: self.renewal.or(Some(Renew::ForWork)), runs_work: true, ..self }
     }
 
-    /// Returns the `wait` argument for [`once::Contest::new`]. It is zero if the options allow only
-    /// one attempt, and otherwise `None` if no wait is set.
-    pub fn job_wait(&self) -> Option<Duration> {
-        if self.can_wait() { self.wait } else { Some(Duration::ZERO) }
+    /// Returns what a call of `once` with these options asks of its run. `self.ttl` is taken as
+    /// `keep`. The wait is zero if the options allow only one attempt.
+    pub fn to_terms(&self, needs_life: bool) -> Terms {
+        let wait = if self.can_wait() { self.wait } else { Some(Duration::ZERO) };
+        Terms { keep: self.ttl, wait, needs_life, ..Terms::default() }
     }
 
-    /// Returns the options with which the winner of a job's run holds its lock. `self.ttl` is taken
-    /// as `keep`, the time for which the nodes remember the run. `is_metered` means that the
-    /// platform limits the number of requests.
-    pub fn for_run(
-        self,
-        defaults: &Self,
-        dialect: Dialect,
-        is_metered: bool,
-    ) -> Result<Self, Error> {
+    /// Returns the options for the lock of a job's run, which has these `terms`.
+    pub fn for_run(self, defaults: &Self, dialect: Dialect, terms: Terms) -> Result<Self, Error> {
         let options = self.waits_by_default(Duration::ZERO).for_work();
         once::check_settings(options.ttl, options.max_wait(), options.is_shared)
             .map_err(Error::refused)?;
@@ -366,32 +350,13 @@ impl Options {
         let recover_after = options.recover_after.or(defaults.recover_after);
         let ttl = once::lock_ttl(options.ttl, recover_after, settings::restart_guard(dialect))
             .map_err(Error::refused)?;
-        let purpose = Purpose::Winner { keep: options.ttl, is_metered };
-        Ok(Self { ttl, purpose, recover_after: None, ..options.or(defaults) })
+        let purpose = Purpose::Job(terms);
+        Ok(Self { ttl, purpose, recover_after: None, ..options.or(defaults).once() })
     }
 
-    /// Returns the options for one attempt to claim a run. It may stay queued in its client for
-    /// `begin_within`, and through `outage_wait` of an outage.
-    pub fn for_claim(&self, keep: Duration, outage_wait: Duration, begin_within: Duration) -> Self {
-        Self { purpose: Purpose::Claim { keep, outage_wait, begin_within }, ..self.clone().once() }
-    }
-
-    /// Returns how long a claim may stay queued. Any other acquire has only its wait as a limit.
-    pub const fn begin_within(&self) -> Duration {
-        if let Purpose::Claim { begin_within, .. } = self.purpose {
-            begin_within
-        } else {
-            Duration::MAX
-        }
-    }
-
-    /// Returns how long a claim may stay queued in an outage. Zero for any other acquire.
-    pub const fn outage_wait(&self) -> Duration {
-        if let Purpose::Claim { outage_wait, .. } = self.purpose {
-            outage_wait
-        } else {
-            Duration::ZERO
-        }
+    /// Returns the terms of a job, or `None` for any other lock.
+    pub const fn terms(&self) -> Option<Terms> {
+        if let Purpose::Job(terms) = self.purpose { Some(terms) } else { None }
     }
 
     /// Returns the options for a candidate in a leader election. A leader is meant to keep its
@@ -474,11 +439,6 @@ impl Options {
             None => config,
         };
 
-        config = match self.purpose {
-            Purpose::Claim { keep, .. } => once::claim(once::of_run(config, keep)),
-            Purpose::Winner { keep, is_metered } => once::winner(config, keep, is_metered),
-            Purpose::Lock | Purpose::Search { .. } => config,
-        };
         if self.runs_work {
             config = config.running_work();
         }

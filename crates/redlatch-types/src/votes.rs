@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlatch_core::internal::inspection::{Content, LATE_TEXT, is_late};
-use redlatch_core::internal::wire::Diagnosis;
+use redlatch_core::internal::recipes::once::Verdict;
+use redlatch_core::internal::wire::{Diagnosis, is_denied};
 use redlatch_core::{NodeSet, Response, Session};
 
 use crate::human::Human;
@@ -113,6 +114,8 @@ pub struct Votes {
     pub(crate) content: Content,
     /// The restarted nodes, if they have made the acquire fail; see [`Session::veto`].
     restarted: NodeSet,
+    /// What a job has found out, if the lock is a job's.
+    pub(crate) verdict: Option<Verdict>,
 }
 
 impl Votes {
@@ -197,6 +200,23 @@ impl Votes {
         Self { overdue, is_denied, content, restarted, ..Self::new(nodes) }
     }
 
+    /// Adds the verdict of a job, which decides what its error is.
+    #[must_use]
+    pub fn with_verdict(self, verdict: Option<Verdict>) -> Self {
+        Self { verdict, ..self }
+    }
+
+    /// Creates the votes of reads. A node has an error if its read has failed, and a majority that
+    /// denies access makes the call's error a denial.
+    pub fn of_reads(nodes: impl Iterator<Item = (Arc<str>, Option<String>)>) -> Self {
+        let vote = |error: String| Vote::Failed(redact(&error));
+        let nodes = nodes.map(|(name, error)| (name, error.map_or(Vote::Accepted, vote)));
+        let votes = Self::new(nodes.collect());
+
+        let denials = votes.failures().filter(|(_, error)| is_denied(error.as_bytes())).count();
+        Self { is_denied: 2 * denials >= votes.nodes.len(), ..votes }
+    }
+
     /// Creates votes from the name and the vote of each node.
     #[must_use]
     pub fn new(nodes: Vec<(Arc<str>, Vote)>) -> Self {
@@ -208,6 +228,7 @@ impl Votes {
             has_spent_budget: false,
             content: Content::Lock,
             restarted: NodeSet::EMPTY,
+            verdict: None,
         }
     }
 

@@ -569,7 +569,6 @@ impl Builder {
             is_cold: AtomicBool::new(!self.accepts_other_nodes),
             metrics,
             defaults,
-            shared,
             adjust_options: None,
         })
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use redlatch_core::internal::recipes::mark::NOT_MARKED;
 use redlatch_core::internal::settings::HELD_LONG;
 use redlatch_core::internal::wire::Diagnosis;
-use redlatch_types::{Resources, Vote};
+use redlatch_types::{Resources, Vote, Votes};
 
 /// A problem with a node, or with all nodes together. `Display` names the node and says what is
 /// wrong, without credentials.
@@ -270,6 +270,15 @@ struct Description {
 }
 
 impl Problem {
+    /// Creates [`Self::NotMarked`] from the nodes' responses to the mark.
+    pub(crate) fn not_marked(resources: Resources, votes: &Votes) -> Self {
+        let errors = votes.iter().filter_map(|(name, vote)| {
+            let Vote::Failed(error) = vote else { return None };
+            Some(format!("{name}: {error}"))
+        });
+        Self::NotMarked { resources, errors: errors.collect() }
+    }
+
     /// Returns a stable name for programs, such as `has_replicas`.
     #[must_use]
     pub fn kind(&self) -> &'static str {

@@ -6,7 +6,6 @@ mod on {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU8, Ordering};
 
-    use redlatch_core::internal::recipes::mark::MarkEnd;
     use redlatch_core::{
         Cause, Command, CommandId, Event, Instant, Loss, MAX_NODES, Op, Released, Reply,
     };
@@ -59,16 +58,6 @@ mod on {
                 lost: counters(&table::LOST, ""),
                 releases: counters(&table::RELEASES, ""),
             })
-        }
-
-        /// Records the result of storing a job's done marker. The marker takes the place of the
-        /// lock's release, so it counts as a release, or as a loss.
-        pub(crate) fn marked(&self, end: MarkEnd) {
-            match end {
-                MarkEnd::Stored => count(&self.releases, 0),
-                MarkEnd::Unconfirmed => count(&self.releases, 1),
-                MarkEnd::Lost => count(&self.lost, 2),
-            }
         }
     }
 
@@ -405,7 +394,6 @@ pub(crate) use on::{ClientMetrics, LockMetrics, NodeMetrics, WindowMetrics};
 mod off {
     use std::sync::Arc;
 
-    use redlatch_core::internal::recipes::mark::MarkEnd;
     use redlatch_core::{Command, CommandId, Event, Instant, Op, Reply};
 
     use super::End;
@@ -416,8 +404,6 @@ mod off {
         pub(crate) fn new(_: Vec<Arc<NodeMetrics>>) -> Arc<Self> {
             Arc::new(Self)
         }
-
-        pub(crate) fn marked(&self, _: MarkEnd) {}
     }
 
     pub(crate) struct WindowMetrics;
@@ -473,7 +459,4 @@ pub(crate) enum End {
     Released,
     Lost,
     HandedOver,
-    /// The lock stays held, but with different options. The `end` label has no value for this case,
-    /// so no hold duration is recorded.
-    Continued,
 }

@@ -97,7 +97,7 @@ async fn end_locks(client: &Inner, within: Duration) -> Vec<Resources> {
     engine.drain(within).await;
 
     let mut held = engine.dismiss_holders();
-    if !held.is_empty() || engine.has_detached_leases() {
+    if !held.is_empty() || engine.is_marking() {
         engine.release_dismissed(Work::Unseen);
         engine.drain(POLL_GRACE).await;
         engine.release_dismissed(Work::Suspended);

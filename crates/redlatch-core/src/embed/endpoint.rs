@@ -1,6 +1,7 @@
 //! The locks of an endpoint, from the application's call to the end of their cleanup.
 
 mod admission;
+mod jobs;
 mod transport;
 
 use alloc::boxed::Box;
@@ -19,9 +20,11 @@ use super::requests::Requests;
 use super::streams::Streams;
 use crate::clock::NodeClock;
 use crate::lease_text::LeaseText;
+use crate::recipes::job::{Job, QueryKind};
+use crate::recipes::once::Terms;
 use crate::wire::{Dialect, Keys, Wire, fingerprint};
 use crate::{
-    Cause, Config, Event, Instant, Lease, Loss, NodeList, NodeSet, Quorum, Session, Ttl,
+    Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeList, NodeSet, Quorum, Session, Ttl,
     WrongPhase, settings,
 };
 
@@ -104,7 +107,11 @@ struct Report {
 }
 
 struct Entry {
-    session: Session<Failure>,
+    session: Job<Failure>,
+    /// Set if the lock is a job's.
+    terms: Option<Terms>,
+    /// The job's queries that have no result yet, and when each of them is due.
+    queries: Vec<(CommandId, QueryKind, Instant)>,
     /// The acquire while it is queued in the endpoint. `None` once it has begun, or has left the
     /// queue without an attempt.
     call: Option<Call>,
@@ -233,7 +240,19 @@ impl Endpoint {
         random: [u8; 16],
         unix_time: Duration,
     ) -> Result<LockId, Error> {
-        let lock = self.insert(resource, Session::new(config), random)?;
+        self.start(now, resource, config, None, random, unix_time)
+    }
+
+    fn start(
+        &mut self,
+        now: Instant,
+        resource: &str,
+        config: Config,
+        terms: Option<Terms>,
+        random: [u8; 16],
+        unix_time: Duration,
+    ) -> Result<LockId, Error> {
+        let lock = self.insert(resource, Session::new(config), terms, random)?;
         self.now = self.now.max(now);
         self.wall = (now, unix_time);
         self.enter(lock, random);
@@ -344,7 +363,7 @@ impl Endpoint {
         lock: LockId,
         unix_time: Duration,
     ) -> Result<String, Error> {
-        let lease = self.input(now, lock, Session::hand_over).flatten();
+        let lease = self.input(now, lock, |session, now| session.hand_over(now)).flatten();
         let (Some(lease), Some(entry)) = (lease, self.locks.get(&lock)) else {
             return Err(Error::invalid(WrongPhase::NotHeld));
         };
@@ -385,8 +404,8 @@ impl Endpoint {
         let (resource, config, lease) =
             text.adopt(config, now, unix_time).map_err(Error::invalid)?;
         let session = Session::adopt_on(config, now, &self.list, &lease, text.probation);
-        let lock = self.insert(&resource, session, random)?;
-        self.input(now, lock, Session::handle_timeout);
+        let lock = self.insert(&resource, session, None, random)?;
+        self.input(now, lock, Job::handle_timeout);
         Ok(lock)
     }
 
@@ -435,6 +454,7 @@ impl Endpoint {
         for timer @ (_, lock) in due.copied().collect::<Vec<_>>() {
             // An earlier timer may already have advanced this lock.
             if self.timers.contains(&timer) {
+                self.time_out_queries(lock);
                 self.handle_timer(lock);
             }
         }
@@ -498,6 +518,7 @@ impl Endpoint {
         &mut self,
         resource: &str,
         session: Session<Failure>,
+        terms: Option<Terms>,
         random: [u8; 16],
     ) -> Result<LockId, Error> {
         // Leave the prefix off an empty name, so that the check below rejects it.
@@ -515,7 +536,9 @@ impl Endpoint {
         let outcome = session.lease().map(Ok);
         let unreleased = if outcome.is_some() { self.quorum.nodes() } else { NodeSet::EMPTY };
         let entry = Entry {
-            session,
+            session: session.into(),
+            terms,
+            queries: Vec::new(),
             call: None,
             extensions: 0,
             key,
@@ -555,7 +578,7 @@ impl Endpoint {
         &mut self,
         now: Instant,
         lock: LockId,
-        input: impl FnOnce(&mut Session<Failure>, Instant) -> T,
+        input: impl FnOnce(&mut Job<Failure>, Instant) -> T,
     ) -> Option<T> {
         self.now = self.now.max(now);
         self.note_progress(lock);
@@ -583,6 +606,8 @@ impl Endpoint {
                 && let Some(command) = entry.session.poll_command()
             {
                 self.dispatch(lock, &mut entry, command);
+            } else if let Some(query) = entry.session.poll_query() {
+                self.dispatch_query(lock, &mut entry, query);
             } else if let Some(event) = entry.session.poll_event() {
                 self.report(lock, &mut entry, event);
             } else {
@@ -596,6 +621,7 @@ impl Endpoint {
 
         let timer =
             self.admission.timeout_of(self.now, lock, &entry).or(entry.session.poll_timeout());
+        let timer = entry.queries.iter().map(|(.., due)| *due).chain(timer).min();
         self.set_timer(lock, &mut entry, timer.filter(|at| is_running && *at < Instant::MAX));
 
         if self.ended.contains(&lock) {
@@ -659,7 +685,7 @@ impl Endpoint {
         // `release`. `handle_timeout` would start their timeouts now, so they could time out
         // unsent.
         if self.lease(lock).is_some() {
-            self.input(now, lock, Session::handle_timeout);
+            self.input(now, lock, Job::handle_timeout);
         }
     }
 

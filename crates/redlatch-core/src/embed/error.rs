@@ -11,6 +11,8 @@ use crate::inspection::{
 };
 use crate::load::{OVERLOADED, Scope};
 use crate::recipes::is_suspension;
+use crate::recipes::job::Job;
+use crate::recipes::once::Verdict;
 use crate::restarts::{VETO_ADVICE, VETO_TEXT};
 use crate::wire::diagnosis::Diagnosis;
 use crate::{Cause, Response, Session};
@@ -28,6 +30,7 @@ pub struct Error {
     message: String,
     cause: Option<Cause>,
     is_denied: bool,
+    verdict: Option<Verdict>,
 }
 
 impl Error {
@@ -44,25 +47,46 @@ impl Error {
         self.is_denied
     }
 
+    /// Returns `true` if a [job](super::Endpoint::compete) was not run because another client has
+    /// finished it.
+    #[must_use]
+    pub const fn is_done(&self) -> bool {
+        matches!(self.verdict, Some(Verdict::Done))
+    }
+
+    /// Returns `true` if a [job](super::Endpoint::compete) was not run because another client is
+    /// running it. That client may still fail, or may have died.
+    #[must_use]
+    pub const fn is_running(&self) -> bool {
+        matches!(self.verdict, Some(Verdict::Running))
+    }
+
     pub(super) fn invalid(why: impl fmt::Display) -> Self {
-        Self { message: why.to_string(), cause: None, is_denied: false }
+        Self { message: why.to_string(), cause: None, is_denied: false, verdict: None }
     }
 
     pub(super) fn overloaded(resource: &str) -> Self {
         let message = format!("cannot lock {resource:?}: {OVERLOADED}");
-        Self { message, cause: Some(Cause::DeadlineExceeded), is_denied: false }
+        Self { message, cause: Some(Cause::DeadlineExceeded), is_denied: false, verdict: None }
     }
 
     pub(super) fn not_acquired(
         resource: &str,
         nodes: &[Node],
-        session: &Session<Failure>,
+        session: &Job<Failure>,
         cause: Cause,
         has_met_other_list: bool,
     ) -> Self {
         let content = session.rejected_by();
         let holder = if content == Content::Record { RECORD_HOLDER } else { FOREIGN_HOLDER };
+        let verdict = session.verdict();
         let reason = match cause {
+            _ if let Some(verdict) = verdict => match verdict {
+                Verdict::Done => "another client has run the job",
+                Verdict::Running => "another client is running the job",
+                Verdict::Blocked(obstacle) => obstacle.reason(),
+                Verdict::Overloaded => return Self::overloaded(resource),
+            },
             Cause::Contended { .. } if let Some(veto) = session.veto() => {
                 let names: Vec<_> =
                     veto.restarted.iter().map(|it| &*nodes[it.index()].address).collect();
@@ -105,7 +129,7 @@ impl Error {
         // Do not report a suspension, such as an exhausted quota, as a denial. The session stops
         // waiting for both, but a suspension ends without any change to the client's settings.
         let is_denied = session.is_denied() && !is_suspended;
-        Self { message, cause: Some(cause), is_denied }
+        Self { message, cause: Some(cause), is_denied, verdict }
     }
 }
 

@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use super::ids::{ConnectionId, LockId, RequestId};
 use crate::load::MAX_BACKLOG;
+use crate::recipes::job::QueryKind;
 use crate::wire::ScriptCall;
 use crate::{Command, CommandId, Instant, NodeId, NodeSet, Op, Quorum};
 
@@ -55,11 +56,36 @@ pub(super) struct Pending {
     pub(super) is_replayed: bool,
     /// `None` until the request is written, and for a transport of requests.
     pub(super) connection: Option<ConnectionId>,
+    /// Set if the request is a job's read or mark, and no command of its session.
+    pub(super) query: Option<QueryKind>,
 }
 
 impl Pending {
+    pub(super) fn new(
+        lock: LockId,
+        key: &str,
+        command: Command,
+        call: ScriptCall,
+        timeout: Duration,
+        late: Duration,
+    ) -> Self {
+        Self {
+            lock,
+            key: key.into(),
+            command,
+            call,
+            timeout,
+            late,
+            is_reminder: false,
+            merged: None,
+            is_replayed: false,
+            connection: None,
+            query: None,
+        }
+    }
+
     pub(super) const fn is_release(&self) -> bool {
-        matches!(self.command.op, Op::Release { .. })
+        matches!(self.command.op, Op::Release { .. }) && self.query.is_none()
     }
 
     pub(super) const fn request(&self, id: RequestId, args: Vec<Vec<u8>>) -> Request {
@@ -249,6 +275,11 @@ impl Requests {
     /// Returns `true` if no request to `node` has failed or become overdue since its latest reply.
     pub(super) fn works(&self, now: Instant, node: NodeId) -> bool {
         self.nodes[node.index()].works(now)
+    }
+
+    /// Returns until when the requests to `node` count as queued, and not as lost (R9).
+    pub(super) fn busy_until(&self, node: NodeId) -> Instant {
+        self.nodes[node.index()].busy_until
     }
 
     pub(super) fn has_majority(&self, now: Instant) -> bool {

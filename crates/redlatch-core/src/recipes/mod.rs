@@ -1,7 +1,9 @@
 //! The decisions of `once`, `lead`, `revoke` and semaphores, for all clients.
 //!
-//! The loops that carry them out are in the drivers, because each language cancels in its own way.
+//! A `job` runs in its driver's loop for sessions. The loops of the others are in the drivers.
 
+#[cfg(feature = "alloc")]
+pub mod job;
 pub mod lead;
 pub mod mark;
 pub mod once;

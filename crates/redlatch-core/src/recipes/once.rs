@@ -11,7 +11,7 @@
 //! than a claim can have.
 //!
 //! A winner that has died leaves such a key too. So the winner sends [heartbeats](winner), and a
-//! replica that would report success for a running job [watches](Contest::watching) for one.
+//! replica that would report success for a running job [watches](Terms::needs_life) for one.
 //!
 //! A claim that cannot be extended is released, and counts as a failed attempt. After such a
 //! failure, a replica that uses HTTP continues only while it has spare requests in its budget.
@@ -54,7 +54,7 @@ pub const MIN_KEEP: Duration = Duration::from_secs(4);
 /// extension only while the claim has more than this time left.
 pub const LAST_EXTENSION: Duration = Duration::from_secs(2);
 /// The longest delay between a contest's attempts or reads, unless the request budget is running
-/// low. Drivers also wait this long before they retry the extension of a claim, and for late
+/// low. A job also waits this long before it retries the extension of a claim, and for late
 /// replies to a mark.
 pub const PAUSE: Duration = Duration::from_millis(250);
 /// The longest delay between requests while there is no winner yet. It is short, because deciding
@@ -102,35 +102,63 @@ pub fn lock_ttl(
     }
 }
 
-/// Returns how long a replica with this `wait` outlasts an outage: see [`Contest::new`].
-///
-/// An attempt stays queued in its client for that long. If it failed there, the replica would poll
-/// the job instead, beside admission control, and the polls of many jobs could keep a link full.
-#[must_use]
-pub fn outage_wait(keep: Duration, wait: Option<Duration>) -> Duration {
-    let by_default = if keep < MIN_KEEP { 0 } else { nanos(WAIT).min(nanos(keep) / 2) };
-    wait.unwrap_or(Duration::from_nanos(by_default))
+/// What one call asks of a run, and what its transport allows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// How long the nodes remember the run.
+    pub keep: Duration,
+    /// How long the replica waits until the winner is done or has failed.
+    pub wait: Option<Duration>,
+    /// Whether a running job is skipped only after a sign of life. Otherwise the call fails.
+    ///
+    /// The sign must come after the call has begun, and at most 15 s before its wait ends. The
+    /// replica watches for it until the winner has been silent for 15 s, with at most 12 further
+    /// commands. Set this for a call that cannot tell its caller that the job is still running. It
+    /// has no effect with a wait of zero.
+    pub needs_life: bool,
+    /// Over HTTP, the contest stays within the request budget, plus `extra_requests`.
+    pub is_http: bool,
+    pub extra_requests: u32,
+    /// Whether the platform limits the number of requests, as a Worker does.
+    pub is_metered: bool,
 }
 
-/// Returns how long after its call an attempt may still leave the client's queue.
-///
-/// Another replica's mark expires after `keep`, so an attempt that began later would repeat the
-/// job. The limit lies halfway between `wait` and `keep`, because this replica may have started
-/// late, when a part of the mark's lifetime had already passed.
-#[must_use]
-pub fn begin_within(keep: Duration, wait: Duration) -> Duration {
-    Duration::from_nanos(nanos(keep) / 2 + nanos(wait) / 2)
+impl Terms {
+    /// Returns how long the replica outlasts an outage.
+    ///
+    /// Without a `wait`, it does not wait for a winner, but it does wait out an outage, so that a
+    /// short stall does not make all replicas fail. It does so for at most half of `keep`. A
+    /// replica that started late and waited longer could find that the nodes have forgotten a
+    /// finished run, and run the job again.
+    ///
+    /// The first attempt stays queued in its client for that long, so that the reads of many jobs
+    /// do not keep a link full beside admission control.
+    #[must_use]
+    pub fn outage_wait(&self) -> Duration {
+        let keep = self.keep;
+        let by_default = if keep < MIN_KEEP { 0 } else { nanos(WAIT).min(nanos(keep) / 2) };
+        self.wait.unwrap_or(Duration::from_nanos(by_default))
+    }
+
+    /// Returns how long after its call the first attempt may still leave the client's queue.
+    ///
+    /// Another replica's mark expires after `keep`, so an attempt that began later would repeat the
+    /// job. The limit lies halfway between `wait` and `keep`, because this replica may have started
+    /// late, when a part of the mark's lifetime had already passed.
+    #[must_use]
+    pub fn begin_within(&self) -> Duration {
+        Duration::from_nanos(nanos(self.keep) / 2 + self.wait.map_or(0, nanos) / 2)
+    }
 }
 
-/// Limits how long a restart may postpone an attempt on a run (R23). That also shortens its grace.
-///
-/// A majority has accepted the postponed attempt, so any other run begins after it, and the nodes
-/// remember that run for at least `keep`. An attempt that is not repeated within four fifths of
-/// that time fails as [`Cause::DeadlineExceeded`](crate::Cause::DeadlineExceeded), and the call
-/// must end. The last fifth is for the attempt itself.
-#[must_use]
-pub fn of_run(config: Config, keep: Duration) -> Config {
-    config.with_max_postponement(Duration::from_nanos(nanos(keep) / 5 * 4))
+/// Why a call does not run its job, if that is not the failure of an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Done,
+    Running,
+    Blocked(Obstacle),
+    /// An attempt could not leave the client's queue in time.
+    Overloaded,
 }
 
 /// Returns the winner's configuration, given a `config` with the [full ttl](lock_ttl).
@@ -141,11 +169,16 @@ pub fn of_run(config: Config, keep: Duration) -> Config {
 /// If the ttl is `keep`, the keys get an extra lifetime of one claim. Without that, they would look
 /// like a claim in their last seconds. Other replicas would wait for them to expire, and run the
 /// job again.
+///
+/// A restart may postpone an attempt for only four fifths of `keep`, which also shortens its grace
+/// (R23). A majority has accepted that attempt, so any other run begins after it, and the nodes
+/// remember that run for at least `keep`. The last fifth is for the attempt itself.
 #[must_use]
 pub fn winner(config: Config, keep: Duration, is_metered: bool) -> Config {
     let surplus = if config.ttl().as_duration() == keep { claim_nanos(nanos(keep)) } else { 0 };
     let heartbeats = if is_metered { Heartbeats::Metered } else { Heartbeats::Steady };
-    of_run(config, keep).with_surplus((surplus / 1_000_000) as u32).with_heartbeats(heartbeats)
+    let config = config.with_max_postponement(Duration::from_nanos(nanos(keep) / 5 * 4));
+    config.with_surplus((surplus / 1_000_000) as u32).with_heartbeats(heartbeats)
 }
 
 /// Derives the parameters of a claim from the parameters of the run's lock.
@@ -164,7 +197,6 @@ fn claim_nanos(keep: u64) -> u64 {
 }
 
 /// The reason why a job that runs once was neither run nor skipped.
-#[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Obstacle {
@@ -280,8 +312,6 @@ pub struct Contest {
     pulses: [Option<Pulse>; MAX_NODES],
     /// Set if a running job is skipped only after a sign of life.
     needs_life: bool,
-    /// Whether the application lets the call wait at all. It does not with a wait of zero.
-    may_wait: bool,
     /// Set once the wait is over, if the winner has yet to show a sign of life. From then on, the
     /// replica makes no attempt: the key may vanish because a node has lost it, while the job runs.
     watch: Option<Watch>,
@@ -315,29 +345,17 @@ enum Evidence {
 }
 
 impl Contest {
-    /// Starts to compete for a run that the nodes remember for `keep`.
-    ///
-    /// The replica waits for up to `wait` until the winner is done or has failed. If the nodes are
-    /// behind HTTP, the contest stays within the request budget.
-    ///
-    /// Without a `wait`, the replica does not wait for a winner, but it does wait out an outage, so
-    /// that a short stall does not make all replicas fail. It waits out an outage for at most half
-    /// of `keep`. A replica that started late and waited longer could find that the nodes have
-    /// forgotten a finished run, and run the job again.
+    /// Starts to compete for a run, in a call that began at `now`.
     #[must_use]
-    pub fn new(
-        now: Instant,
-        quorum: Quorum,
-        keep: Duration,
-        wait: Option<Duration>,
-        is_http: bool,
-    ) -> Self {
+    pub fn new(now: Instant, quorum: Quorum, terms: &Terms) -> Self {
+        let Terms { keep, wait, needs_life, is_http, extra_requests, .. } = *terms;
         let of_winner = WINNER_ROUNDS * quorum.nodes().len() as u32;
+        let spare_requests = MAX_REQUESTS.saturating_sub(of_winner).saturating_add(extra_requests);
         Self {
             quorum,
             keep_nanos: nanos(keep),
             wait_deadline: now.plus_nanos(wait.map_or(0, nanos)),
-            outage_until: now.saturating_add(outage_wait(keep, wait)),
+            outage_until: now.saturating_add(terms.outage_wait()),
             outage_at: Instant::ZERO,
             first_failure: Instant::MAX,
             last_failure: Instant::ZERO,
@@ -345,7 +363,7 @@ impl Contest {
             failed_claim: None,
             grace_nanos: nanos(MAX_CLAIM),
             is_forgotten: false,
-            spare_requests: if is_http { MAX_REQUESTS.saturating_sub(of_winner) } else { u32::MAX },
+            spare_requests: if is_http { spare_requests } else { u32::MAX },
             keys: [Key { content: Content::Free, is_won: false, owner: 0 }; MAX_NODES],
             known: NodeSet::EMPTY,
             outdated: NodeSet::EMPTY,
@@ -353,42 +371,21 @@ impl Contest {
             watched: 0,
             look_at: now,
             pulses: [None; MAX_NODES],
-            needs_life: false,
-            may_wait: wait != Some(Duration::ZERO),
+            needs_life: needs_life && wait != Some(Duration::ZERO),
             watch: None,
         }
     }
 
-    /// If `needs_life` is set, skips a running job only after a sign of life, and otherwise fails.
-    ///
-    /// The sign must come after the call has begun, and at most 15 s before its wait ends. The
-    /// replica watches for it until the winner has been silent for 15 s, with at most 12 further
-    /// commands. Set this for a call that cannot tell its caller that the job is still running. It
-    /// has no effect with a wait of zero.
+    /// Creates a contest that makes no attempt, and only finds out whether a run
+    /// [is done](Self::is_done).
     #[must_use]
-    pub const fn watching(self, needs_life: bool) -> Self {
-        Self { needs_life: needs_life && self.may_wait, ..self }
-    }
-
-    /// Shortens the wait for a winner and the wait for the end of an outage by `elapsed`, which is
-    /// the time that the call took before its contest started.
-    #[must_use]
-    pub const fn after(mut self, elapsed: Duration) -> Self {
-        self.wait_deadline = self.wait_deadline.saturating_sub(elapsed);
-        self.outage_until = self.outage_until.saturating_sub(elapsed);
-        self
+    pub fn observing(now: Instant, quorum: Quorum) -> Self {
+        Self::new(now, quorum, &Terms { keep: Duration::MAX, ..Terms::default() })
     }
 
     /// Lengthens the wait, because a grace has postponed an attempt by this `time` (R23).
     pub const fn handle_postponement(&mut self, time: Duration) {
         self.wait_deadline = self.wait_deadline.saturating_add(time);
-    }
-
-    /// Adds `requests` to the budget of a contest over HTTP.
-    #[must_use]
-    pub const fn with_extra_requests(mut self, requests: u32) -> Self {
-        self.spare_requests = self.spare_requests.saturating_add(requests);
-        self
     }
 
     /// Records a failed try to extend the claim with this token.
@@ -451,7 +448,11 @@ impl Contest {
         match self.evidence() {
             Evidence::Done => Some(true),
             Evidence::Running(_) | Evidence::Free | Evidence::Blocked => Some(false),
-            Evidence::Claimed(_) | Evidence::Unclear => None,
+            Evidence::Claimed(_) | Evidence::Unclear => {
+                let unknown = self.quorum.nodes().minus(self.known).len();
+                let won = self.known.iter().filter(|node| self.keys[node.index()].is_won).count();
+                (unknown == 0 || won + unknown < self.quorum.majority()).then_some(false)
+            }
         }
     }
 
@@ -470,10 +471,11 @@ impl Contest {
         MAX_REQUESTS.saturating_sub(self.spare_requests)
     }
 
-    /// Returns the rest of the [`outage_wait`].
+    /// Returns `true` if a majority has not replied to its latest read. A winner could then renew
+    /// its lock, or finish its job, unseen.
     #[must_use]
-    pub const fn outage_wait(&self, now: Instant) -> Duration {
-        self.outage_until.saturating_duration_since(now)
+    pub const fn is_blind(&self) -> bool {
+        self.unresponsive.len() >= self.quorum.majority()
     }
 
     /// Returns the timeout of a [`Step::Look`] that is sent `now`.

@@ -33,6 +33,11 @@ impl Budget {
         sent_to: NodeSet::EMPTY,
     };
 
+    #[cfg(feature = "alloc")]
+    pub(crate) const fn of(max: u32) -> Self {
+        Self { max, ..Self::UNLIMITED }
+    }
+
     /// Returns `true` if the command is to be sent, and charges it to the budget. Returns `false`
     /// only for a duplicate release, during an acquire or once the budget is used up.
     pub(crate) fn allows(&mut self, id: &CommandId, is_acquiring: bool) -> bool {

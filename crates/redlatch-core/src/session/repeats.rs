@@ -18,6 +18,8 @@ pub(super) struct Repeats {
     acquiring: NodeSet,
     acquired_at: [Instant; MAX_NODES],
     extending: NodeSet,
+    /// The nodes that owe the reply to a job's claim. Its first extension waits for that.
+    pub(super) claiming: NodeSet,
     /// The nodes whose latest command is a release, after which they can have no key.
     releasing: NodeSet,
     /// The nodes whose latest release puts the waiter into their queue.
@@ -33,6 +35,7 @@ impl Repeats {
         acquiring: NodeSet::EMPTY,
         acquired_at: [Instant::ZERO; MAX_NODES],
         extending: NodeSet::EMPTY,
+        claiming: NodeSet::EMPTY,
         releasing: NodeSet::EMPTY,
         joining: NodeSet::EMPTY,
         withheld: None,
@@ -64,7 +67,11 @@ impl Repeats {
             // Only a node's own reply leads to one of these.
             Kind::Seal | Kind::Repair | Kind::Peek => false,
         };
-        follows_its_like && self.ordered.contains(node)
+        (follows_its_like && self.ordered.contains(node)) || self.follows_claim(id)
+    }
+
+    pub(super) fn follows_claim(&self, id: &CommandId) -> bool {
+        id.kind == Kind::Extend && id.round == 1 && self.claiming.contains(id.node)
     }
 
     pub(super) fn withhold(&mut self, command: Command) {
@@ -84,7 +91,8 @@ impl Repeats {
         let (command, nodes) = self.withheld.as_mut()?;
 
         let blocked = if command.id.kind == Kind::Extend { self.extending } else { self.acquiring };
-        let node = nodes.minus(blocked.intersection(self.ordered)).pop()?;
+        let claiming = if command.id.kind == Kind::Extend { self.claiming } else { NodeSet::EMPTY };
+        let node = nodes.minus(blocked.intersection(self.ordered).union(claiming)).pop()?;
         nodes.remove(node);
         Some(Command { id: CommandId { node, ..command.id }, ..*command })
     }
@@ -122,7 +130,10 @@ impl Repeats {
         }
 
         match id.kind {
-            Kind::Acquire => self.acquiring.remove(id.node),
+            Kind::Acquire => {
+                self.acquiring.remove(id.node);
+                self.claiming.remove(id.node);
+            }
             Kind::Extend => self.extending.remove(id.node),
             Kind::Release => self.releasing.remove(id.node),
             Kind::Seal | Kind::Repair | Kind::Peek => {}

@@ -97,6 +97,20 @@ impl<E> Responses<E> {
         awaited: NodeSet::EMPTY,
     };
 
+    /// For responses that are only [set](Self::set). A node without one is never overdue.
+    #[cfg(feature = "alloc")]
+    pub(crate) fn untimed() -> Self {
+        Self { due: Instant::MAX, replied_by: Instant::MAX, ..Self::NEW }
+    }
+
+    /// Records the response to a command that the session has not sent.
+    #[cfg(feature = "alloc")]
+    pub(crate) fn set(&mut self, node: NodeId, response: Response<E>) {
+        self.by_node[node.index()] = response;
+        self.current.insert(node);
+        self.replied.insert(node);
+    }
+
     pub(crate) const fn expect(&mut self, question: Question, due: Instant) {
         self.next = Some((question, due));
     }

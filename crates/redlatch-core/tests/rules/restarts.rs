@@ -399,7 +399,7 @@ fn a_jobs_grace_is_less_than_half_its_keep_and_a_late_repetition_fails() {
     for (late_ms, is_repeated) in [(0, true), (1_600, true), (1_601, false)] {
         let mut client = Client::settled(1);
         client.restart(0, start(2, 0, NO_LOG));
-        client.acquire_with(|it| once::of_run(it, millis(4_000)));
+        client.acquire_with(|it| once::winner(it, millis(4_000), false));
         client.vote(&[YES]);
 
         client.commands.clear();

@@ -49,7 +49,7 @@ pub(crate) fn source() -> String {
             WORKER_SHORT_TIMEOUT WORKER_TLS CHECK_BINDING CLOSED_HANDSHAKE DISCONNECTION_WORDS;
         lead: CAMPAIGN;
         mark: NOT_MARKED;
-        once: LAST_EXTENSION MIN_KEEP OBSTACLES PAUSE RUNS_AGAIN_IN WAIT_TOO_LONG;
+        once: MIN_KEEP OBSTACLES RUNS_AGAIN_IN WAIT_TOO_LONG;
         revoke: RELEASE_TTL;
         semaphore: COUNT_REFRESH_PERCENT COUNT_RETENTION EXTRA_SEARCHES MAX_PERMITS
             PERMITS_OUT_OF_RANGE SEARCHES_PER_PERMIT;
@@ -79,7 +79,6 @@ pub(crate) fn source() -> String {
         load::SlotUse: InFlight Replied Idle;
         inspection::Content: Free Reserved Lock Done Readers Revoked Foreign Record;
         recipes::Failure: Contended Outage Suspended Denied Invalid;
-        mark::MarkEnd: Stored Lost Unconfirmed;
         revoke::RevocationEnd: Revoked Free NoQuorum;
     };
     let mut lines = vec!["// Made by redlatch-glue. Do not edit.".to_owned()];

@@ -1,6 +1,6 @@
 // A test double. Only the node is fake: locks, errors, timers and `using` are real.
 import { sleep, systemTime } from "./base/clock.js";
-import { RUN_SEPARATOR, TOKEN_DIGITS } from "./base/constants.js";
+import { MIN_KEEP, RUN_SEPARATOR, TOKEN_DIGITS } from "./base/constants.js";
 import type { ClientOptions, LockOptions } from "./base/options.js";
 import { systemPlatform } from "./base/runtime.js";
 import { MemoryNode } from "./fake/node.js";
@@ -102,7 +102,8 @@ export class FakeRedlatch extends Redlatch {
         options: LockOptions,
         extras: Extras,
     ): Promise<Hold> {
-        if (extras.kind === "claim") this.#node.expectClaim(this.#prefix + names[0]);
+        const hasClaim = extras.run && extras.run.keep >= MIN_KEEP;
+        if (hasClaim) this.#node.expectClaim(this.#prefix + names[0]);
 
         const all: Extras = names.some(this.#isHopeless)
             ? { singleAttempt: "repeatAfterSplitVote", ...extras }

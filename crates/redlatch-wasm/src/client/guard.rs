@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use redlatch_core::internal::settings::{self, LATE_TIMER};
-use redlatch_core::{Config, Lease, Loss, Session, Token, Ttl};
+use redlatch_core::{Lease, Loss, Ttl};
 use redlatch_types::{Error, Resources};
 
 use super::host::Host;
@@ -404,22 +404,23 @@ impl Guard {
         client.finish(self.release()).await
     }
 
-    /// Moves the lease to a new session that uses `config`, for example to get a longer ttl from
-    /// the next extension. Returns the new guard, and the lock's token.
-    pub(super) fn with_config(self, config: Config) -> Result<(Self, Token), Error> {
+    /// Replaces a job's lock with its mark, which lasts for `keep`. Fails if the lock turns out to
+    /// be lost.
+    pub(super) async fn mark_done(self, keep: Duration) -> Result<(), Error> {
         let driver = &self.view.driver;
-        let client = driver.host.client();
-        let resources = self.resources();
-        let target = client.target(resources)?;
-        let now = client.now();
-        let lease = self.take_lease()?;
+        if driver.held_until().is_none() {
+            return self.lost_after_cleanup().await;
+        }
 
-        let host = Host::adopting(client.clone(), resources.clone(), &lease);
-        host.follow(&driver.host);
-
-        let driver = Driver::new(host, target, Session::adopt(config, now, &lease));
-        client.note_grant(&driver);
-        Ok((Self::new(driver), lease.token))
+        driver.session().finish(keep, driver.host.client().wait_until.is_some());
+        let marked = driver.host.released();
+        self.release_or_cancel();
+        match marked.await {
+            Ok(Err(error @ Error::Lost { .. })) => Err(error),
+            // The job is done, whether or not a majority confirms the mark.
+            Ok(Ok(()) | Err(_)) => Ok(()),
+            Err(_) => self.lost_after_cleanup().await,
+        }
     }
 
     /// Takes the lease out. The guard then neither renews nor releases it.

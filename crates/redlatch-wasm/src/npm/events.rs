@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use redlatch_core::internal::inspection::Content;
+use redlatch_core::internal::recipes::job::Job;
 use redlatch_core::{Cause, Event, Instant, Loss, Released, Response, Session};
 use wasm_bindgen::JsValue;
 
@@ -13,7 +14,7 @@ use super::values::or_negative;
 /// Returns the kind of an event, and the duration that some kinds carry.
 pub(super) fn kind_of(
     event: Event,
-    session: &Session<JsValue>,
+    session: &Job<JsValue>,
     now: impl Fn() -> Instant,
 ) -> (EventKind, Option<Duration>) {
     let left = |until: Instant| Some(until.saturating_duration_since(now()));

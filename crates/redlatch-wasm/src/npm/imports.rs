@@ -20,7 +20,7 @@ extern "C" {
     /// `Steps` of recipes/shared.ts.
     pub type Steps;
     /// Passes the next step of a recipe: its kind, the delay before it, and up to three numbers.
-    /// `Core::mark_step`, `Core::search_step` and `Core::contest_step` say what the numbers mean.
+    /// `Core::search_step` says what the numbers mean.
     #[wasm_bindgen(method)]
     pub fn step(this: &Steps, kind: i32, after: f64, first: f64, second: f64, third: f64);
 
@@ -30,6 +30,12 @@ extern "C" {
     pub type Loop;
     #[wasm_bindgen(method)]
     pub fn send(this: &Loop, id: u32, node: usize, op: u32, timeout: f64);
+    /// Reads a job's key on the `nodes` in this bit mask, for `Core::sighting`.
+    #[wasm_bindgen(method)]
+    pub fn read(this: &Loop, read: u32, nodes: u32, timeout: f64);
+    /// Sends a job's mark, whose arguments were passed before, for `Core::marked`.
+    #[wasm_bindgen(method)]
+    pub fn mark(this: &Loop, nodes: u32, timeout: f64, is_urgent: bool);
     /// Returns when the connection of the latest command to `node` has last replied, by
     /// `performance`, or a negative number: see `Session::note_progress`.
     #[wasm_bindgen(method, js_name = repliedAt)]

@@ -2,7 +2,6 @@
 
 use alloc::rc::Rc;
 
-use redlatch_core::internal::recipes::once;
 use redlatch_core::internal::silence::{self, MAX_PROLONGED};
 use redlatch_core::wire::{self, Value};
 use redlatch_core::{Execution, Instant, Lease, Loss, NodeId, Proposal, Session, Token, Ttl};
@@ -75,6 +74,7 @@ impl Core {
             _ if is(Input::Listen) => session.handle_listening(now, self.0.nodes(number)),
             _ if is(Input::Budget) => session.set_max_commands(number),
             _ if is(Input::Release) => _ = session.release(now),
+            _ if is(Input::StopMarking) => session.stop_marking(),
             _ if is(Input::Lose) => session.lose(now, Loss::Rejected),
             _ if is(Input::Detach) => _ = session.hand_over(now),
             _ => {}
@@ -107,7 +107,7 @@ impl Core {
 
             let mut session = driver.session();
             let list = *self.0.list.borrow();
-            *session = Session::adopt_on(*session.config(), now, &list, &lease, probation);
+            *session = Session::adopt_on(*session.config(), now, &list, &lease, probation).into();
             drop(session);
             driver.run();
         }
@@ -234,7 +234,6 @@ fn open(
         write(&this, &[reason.as_bytes()]);
         Problem::Refused
     })?;
-    let config = if settings.is_claim() { once::claim(config) } else { config };
 
     let target = Target { names: texts(names), key_prefix: settings.key_prefix(), dialect };
     let wire = target.wire()?;
@@ -244,7 +243,12 @@ fn open(
 
     let mut session = Session::new(config);
     session.set_max_commands(max_commands);
-    Ok(client.add(this, target, session))
+    let number = client.add(this, target, session);
+
+    if let (Some((waited, terms)), Some(driver)) = (settings.job(), client.lock(number)) {
+        driver.session().compete(client.now().saturating_sub(waited), terms);
+    }
+    Ok(number)
 }
 
 fn acquire(client: &Client, lock: usize, nonce: &[u8], has_fence: bool) -> Result<(), Invalid> {

@@ -8,6 +8,7 @@ mod constants;
 mod events;
 mod host;
 mod imports;
+mod jobs;
 mod locks;
 mod names;
 mod nodes;

@@ -20,6 +20,8 @@ pub enum Input {
     Budget,
     /// The application releases the lock, or cancels its acquire.
     Release,
+    /// A job's mark is not to be retried.
+    StopMarking,
     /// A majority of the nodes no longer has the lock.
     Lose,
     /// Stops managing the lock without releasing it. Its keys expire, unless another lock adopts
@@ -147,30 +149,25 @@ pub enum EventKind {
     Unconfirmed,
 }
 
-/// The next step of `once` (see [`Step`](redlatch_core::internal::recipes::once::Step)), or of a
-/// search for a permit. For a search, `Blocked` means that all permits are taken.
+/// The next step of a search for a permit.
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepKind {
     Attempt,
     Inspect,
-    Done,
-    Running,
-    Blocked,
     Fail,
 }
 
-/// Whether enough nodes have replied to decide the job's state.
+/// Why a job's acquire has failed: see [`once::Verdict`](redlatch_core::internal::recipes::once).
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
-    /// More replies are needed.
-    Open,
-    /// The replies suffice for the next step, but further replies could still show that the job is
-    /// done.
-    Enough,
-    NotDone,
+pub enum Verdict {
+    /// It has failed as any lock does.
+    None,
     Done,
+    Running,
+    Overloaded,
+    Blocked,
 }
 
 /// The first number of an encoded reply, which gives the type of the remaining numbers.

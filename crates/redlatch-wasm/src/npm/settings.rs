@@ -3,7 +3,7 @@
 use core::num::NonZeroU32;
 use core::time::Duration;
 
-use redlatch_core::internal::recipes::once;
+use redlatch_core::internal::recipes::once::Terms;
 use redlatch_core::internal::settings::{self, Refusal, WAIT};
 use redlatch_core::wire::Dialect;
 use redlatch_core::{Config, Drift, Quorum, Renewal, Retry, Ttl};
@@ -54,12 +54,13 @@ pub enum Setting {
     KeyPrefix,
     /// 1 if the lock is shared (a read lock).
     IsShared,
-    /// 1 for a *claim*: the short-lived lock with which `once` competes for a run.
-    IsClaim,
-    /// The job's `keep`, if this lock lets its holder run a job of `once`.
+    /// The job's `keep`, if this is the lock of a job. The next four are its other `Terms`, and
+    /// how long its call has been queued.
     Keep,
-    /// The job's `keep`, if this lock is an attempt on a run of `once`.
-    KeepOfAttempt,
+    JobWait,
+    NeedsLife,
+    ExtraRequests,
+    Waited,
     /// 1 for a single attempt that is not retried after a split vote.
     IsOnlyAttempt,
     /// 1 if the platform limits the number of HTTP requests per invocation, as Workers do.
@@ -96,14 +97,8 @@ impl Settings<'_> {
         if self.value(Setting::IsForWork).is_some() {
             config = config.running_work();
         }
-        if let Some(keep) = self.duration(Setting::KeepOfAttempt) {
-            config = once::of_run(config, keep);
-        }
         if self.value(Setting::IsShared).is_some() {
             config = config.shared();
-        }
-        if let Some(keep) = self.duration(Setting::Keep) {
-            config = once::winner(config, keep, self.value(Setting::IsMetered).is_some());
         }
         Ok((config, max_commands))
     }
@@ -117,8 +112,17 @@ impl Settings<'_> {
         settings::check_ttl(dialect, ttl).map(|()| dialect)
     }
 
-    pub(super) fn is_claim(&self) -> bool {
-        self.value(Setting::IsClaim).is_some()
+    /// If the lock is a job's, returns how long its call has been queued, and its terms.
+    pub(super) fn job(&self) -> Option<(Duration, Terms)> {
+        let terms = Terms {
+            keep: self.duration(Setting::Keep)?,
+            wait: self.duration(Setting::JobWait),
+            needs_life: self.value(Setting::NeedsLife).is_some(),
+            is_http: self.value(Setting::IsHttp).is_some(),
+            extra_requests: self.value(Setting::ExtraRequests).unwrap_or_default() as u32,
+            is_metered: self.value(Setting::IsMetered).is_some(),
+        };
+        Some((self.duration(Setting::Waited).unwrap_or_default(), terms))
     }
 
     pub(super) fn key_prefix(&self) -> usize {

@@ -4,13 +4,16 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use redlatch_core::internal::inspection::Sighting;
 use redlatch_core::internal::load::Link;
-use redlatch_core::wire::Value;
-use redlatch_core::{Instant, NodeId, NodeSet};
+use redlatch_core::internal::wire::KeyState;
+use redlatch_core::wire::{Dialect, Value};
+use redlatch_core::{Instant, NodeId, NodeSet, Op, Token};
 
 use super::constants::END_OF_TEXT;
 use super::imports::Output;
 use super::names::Shape;
+use crate::driver::{Query, Target};
 
 const NANOS_PER_MILLI: f64 = 1e6;
 
@@ -115,4 +118,17 @@ pub(super) fn write(output: &Output, texts: &[&[u8]]) {
     }
     (json[0], json[end]) = (b'[', b']');
     output.receive(&json[..=end]);
+}
+
+/// Outputs the command for `op` on the key `name`.
+pub(super) fn write_op(output: &Output, name: Vec<u8>, op: Op) {
+    let target = Target { names: vec![name], key_prefix: 0, dialect: Dialect::SCRIPTS };
+    target.encode(Query::Op(&op), |args| write(output, args));
+}
+
+/// Converts a key that JavaScript has read: see `recipes.rs`.
+pub(super) fn sighting(value: &[u8], left: f64) -> Sighting {
+    let remaining = left.is_finite().then(|| duration(left));
+    let key = KeyState { holder: (left >= 0.0).then_some(0), remaining, fence: None };
+    Sighting { key, token: Token::from_hex(value).ok() }
 }

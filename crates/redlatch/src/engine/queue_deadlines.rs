@@ -34,15 +34,22 @@ impl QueueDeadlines {
         check_at: Instant::MAX,
     };
 
+    /// Creates the deadlines of a job's further attempt, which stays queued until `at`.
+    pub(super) const fn until(at: Instant) -> Self {
+        Self { urgent_at: at, ends_at: at, check_at: at, ..Self::ENDLESS }
+    }
+
     pub(super) fn new(options: &Options, since: Instant, config: &Config) -> Self {
         let node_timeout = config.node_timeout();
         let wait = if options.max_wait().is_zero() { Options::WAIT } else { options.max_wait() };
+        let outage_wait = options.terms().map(|terms| terms.outage_wait()).unwrap_or_default();
+        let wait = wait.max(outage_wait);
         let urgent_at = since.saturating_add(wait - node_timeout.min(wait / 2));
 
         // While the nodes are merely busy, a call stays queued for its whole wait. During an
         // outage, it stays only as long as its attempts would have taken.
         let in_outage = match options.attempts() {
-            _ if !options.can_wait() => node_timeout.max(options.outage_wait()),
+            _ if !options.can_wait() => node_timeout.max(outage_wait),
             Some(attempts) => {
                 let (_, delay) = config.retry().delays();
                 let retries = node_timeout.saturating_add(delay).saturating_mul(attempts.get() - 1);
@@ -52,7 +59,8 @@ impl QueueDeadlines {
         };
         let fails_in_outage_at = since.saturating_add(in_outage.min(wait));
 
-        let begin_by = since.saturating_add(options.begin_within());
+        let begin_within = options.terms().map_or(Duration::MAX, |terms| terms.begin_within());
+        let begin_by = since.saturating_add(begin_within);
         Self {
             urgent_at,
             fails_in_outage_at,

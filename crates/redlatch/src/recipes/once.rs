@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use redlatch_core::internal::inspection::Sighting;
-use redlatch_core::internal::recipes::once::{self, Contest, Step};
+use redlatch_core::NodeId;
+use redlatch_core::internal::recipes::once::Contest;
 use redlatch_core::wire::Compare;
-use redlatch_core::{NodeId, NodeSet};
-use redlatch_types::{Error, Options, Outcome, Resources};
+use redlatch_types::{Error, Options, Outcome, Resources, Votes};
 
 use crate::client::Redlatch;
-use crate::ending::Cleanups;
+use crate::diagnostic::{Diagnostic, Problem};
 use crate::guard::{Guard, LeaseView};
 use crate::{clock, inspect};
 
@@ -134,8 +133,7 @@ impl Redlatch {
         }
     }
 
-    /// Returns `true` if a client has finished `job` for this `run`. Also returns `false` if too
-    /// few nodes reply, or if authentication fails.
+    /// Returns `true` if a client has finished `job` for this `run`.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -153,140 +151,14 @@ impl Redlatch {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the names cannot be locked.
+    /// [`Error::NoQuorum`] if too few nodes reply to tell, and [`Error::Invalid`] if the names
+    /// cannot be locked.
     pub async fn is_done(&self, job: &str, run: impl fmt::Display) -> Result<bool, Error> {
-        let quorum = self.inner.quorum;
-        let mut contest = Contest::new(clock::now(), quorum, Duration::MAX, None, false);
-        let is_enough = |node, sighting: &Sighting| {
-            contest.handle_sighting(clock::now(), node, sighting);
-            contest.is_done().is_some()
-        };
-        self.read_state(&Resources::of_run(job, run), quorum.nodes(), is_enough).await?;
-        Ok(contest.is_done() == Some(true))
-    }
-
-    /// Acquires the lock for one run of a job, unless another client has won that run. If this
-    /// client wins, returns the guard in [`Outcome::Ran`]. For `needs_life`, see
-    /// [`Contest::watching`].
-    #[doc(hidden)]
-    pub async fn compete(
-        &self,
-        name: Resources,
-        keep: Options,
-        needs_life: bool,
-    ) -> Result<Outcome<Guard>, Error> {
-        let cleanups = Cleanups::default();
-        cleanups.conclude(self.contest(name, keep, needs_life, &cleanups).await).await
-    }
-
-    async fn contest(
-        &self,
-        name: Resources,
-        keep: Options,
-        needs_life: bool,
-        cleanups: &Cleanups,
-    ) -> Result<Outcome<Guard>, Error> {
-        let dialect = self.inner.dialect.with(Compare::Script);
-        let is_metered = false;
-        let options = keep.clone().for_run(&self.inner.defaults, dialect, is_metered)?;
-        let options = self.adjusted(&name, options);
-        let wait = self.adjusted(&name, keep.clone()).job_wait();
-        let mut contest = Contest::new(clock::now(), self.inner.quorum, keep.ttl, wait, false)
-            .watching(needs_life);
-        let begin_within = once::begin_within(keep.ttl, wait.unwrap_or_default());
-        let begin_by = clock::now().saturating_add(begin_within);
-        let mut last_error = Error::Closed;
-
-        loop {
-            let now = clock::now();
-            let [.., random] = self.nonce()?;
-            match contest.next(now, random) {
-                Step::Attempt { after } => {
-                    self.sleep(after).await?;
-                    let cleanup = Some(cleanups.add());
-                    let begun = clock::now();
-                    let begin_within = begin_by.saturating_duration_since(begun);
-                    let for_claim =
-                        options.for_claim(keep.ttl, contest.outage_wait(begun), begin_within);
-                    let claim = self.start(name.clone(), for_claim, cleanup, None)?.await;
-                    let guard = match claim {
-                        Ok(claim) => self.prolong(claim, &options, &mut contest, cleanups).await,
-                        // The nodes may have forgotten another replica's run by now.
-                        Err(error @ Error::DeadlineExceeded { .. }) => return Err(error),
-                        Err(error @ Error::Overloaded { .. }) if clock::now() >= begin_by => {
-                            return Err(error);
-                        }
-                        Err(error) => Err(error),
-                    };
-
-                    match guard {
-                        Ok(guard) => return Ok(Outcome::Ran(guard)),
-                        Err(error) => last_error = error,
-                    }
-                    contest.handle_postponement(self.inner.postponement(begun));
-                    contest.handle_failure(clock::now(), last_error.failure());
-                }
-                Step::Look { after, nodes } => {
-                    self.sleep(after).await?;
-                    let look = self.read_state(&name, nodes, |node, seen| {
-                        contest.handle_sighting(clock::now(), node, seen)
-                    });
-                    self.inner.closing.interrupt(look).await??;
-                }
-                Step::Done => return Ok(Outcome::DoneElsewhere),
-                Step::Running => return Ok(Outcome::RunningElsewhere),
-                Step::Blocked(obstacle) => {
-                    let retry_after = contest.retry_after(now, obstacle);
-                    return Err(last_error.blocked(name, obstacle, retry_after));
-                }
-                Step::Fail => return Err(last_error),
-            }
-        }
-    }
-
-    /// Extends `claim` to the full ttl in `options`. The claim is the short-lived lock with which
-    /// this client has won a run. Retries a failed extension until the claim has only
-    /// `LAST_EXTENSION` left, and then releases the claim.
-    async fn prolong(
-        &self,
-        claim: Guard,
-        options: &Options,
-        contest: &mut Contest,
-        cleanups: &Cleanups,
-    ) -> Result<Guard, Error> {
-        if options.ttl < once::MIN_KEEP {
-            return Ok(claim);
-        }
-
-        let (guard, token) = self.with_options(claim, options, cleanups.add())?;
-        let extension = async {
-            while let Err(error) = guard.extend().await {
-                contest.handle_failed_extension(token);
-                if guard.remaining() <= once::LAST_EXTENSION {
-                    return Err(error.not_prolonged());
-                }
-                self.sleep(once::PAUSE).await?;
-            }
-            Ok(())
-        };
-
-        match self.inner.closing.interrupt(extension).await.flatten() {
-            Ok(()) => Ok(guard),
-            Err(error) => Err(guard.fail(error).await),
-        }
-    }
-
-    /// Reads the lock's key on `nodes`, and passes each reply to `is_enough`. Stops when
-    /// `is_enough` returns `true`, or all nodes have replied or timed out.
-    async fn read_state(
-        &self,
-        name: &Resources,
-        nodes: NodeSet,
-        mut is_enough: impl FnMut(NodeId, &Sighting) -> bool,
-    ) -> Result<(), Error> {
-        let context = self.context(name);
+        let resources = Resources::of_run(job, run);
+        let context = self.context(&resources);
         context.resources.keys()?;
 
+        let nodes = self.inner.quorum.nodes();
         let query = Arc::new(context.query(nodes));
         let read = |id: NodeId| {
             let (context, query) = (context.clone(), query.clone());
@@ -295,14 +167,52 @@ impl Redlatch {
             })
         };
 
-        let mut replies: FuturesUnordered<_> = nodes.iter().map(read).collect();
-        while let Some(reply) = replies.next().await {
-            if let (node, Ok(sighting)) = reply?
-                && is_enough(node, &sighting)
-            {
-                break;
+        let mut contest = Contest::observing(clock::now(), self.inner.quorum);
+        let mut errors = vec![None; nodes.len()];
+        let mut results: FuturesUnordered<_> = nodes.iter().map(read).collect();
+        while let Some(result) = results.next().await {
+            match result? {
+                (node, Ok(sighting)) => _ = contest.handle_sighting(clock::now(), node, &sighting),
+                (node, Err(error)) => errors[node.index()] = Some(error.to_string()),
+            }
+            if let Some(is_done) = contest.is_done() {
+                return Ok(is_done);
             }
         }
-        Ok(())
+
+        let names = context.nodes.iter().map(|node| node.name().clone());
+        Err(Error::NoQuorum { resources, votes: Votes::of_reads(names.zip(errors)) })
+    }
+
+    /// Acquires the lock for one run of a job, unless another client has won that run. If this
+    /// client wins, returns the guard in [`Outcome::Ran`].
+    #[doc(hidden)]
+    pub async fn compete(
+        &self,
+        name: Resources,
+        keep: Options,
+        needs_life: bool,
+    ) -> Result<Outcome<Guard>, Error> {
+        let terms = self.adjusted(&name, keep.clone()).to_terms(needs_life);
+        let dialect = self.inner.dialect.with(Compare::Script);
+        let options = keep.for_run(&self.inner.defaults, dialect, terms)?;
+        self.start(name, options, None, None)?.await.map(Outcome::Ran).or_else(Error::into_outcome)
+    }
+
+    /// Replaces the lock with its job's done marker, which lasts for `keep`. Returns a diagnostic
+    /// if too few nodes confirm the marker. Fails if the lock turns out to be lost.
+    #[doc(hidden)]
+    pub async fn mark_done(
+        &self,
+        guard: Guard,
+        keep: Duration,
+    ) -> Result<Option<Diagnostic>, Error> {
+        guard.finish(keep);
+        match guard.release().await {
+            Err(Error::Unconfirmed { resources, votes, .. }) => {
+                Ok(Some(Diagnostic { node: None, problem: Problem::not_marked(resources, &votes) }))
+            }
+            result => result.map(|()| None),
+        }
     }
 }

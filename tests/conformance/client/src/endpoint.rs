@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::thread;
 
 use redlatch_core::embed::{self, Endpoint};
+use redlatch_core::internal::recipes::once::OBSTACLES;
 use redlatch_core::{Cause, Config, Loss, Renewal, Retry, Ttl};
 
 use self::driver::{Driver, Error};
@@ -38,8 +39,9 @@ fn start(arguments: &Arguments) -> Result<(Arc<Driver>, Config), Error> {
     }
 
     let time = |name| arguments.time(name).unwrap_or_default();
-    let mut config = Config::new(endpoint.quorum(), Ttl::new(time("ttl"))?)?
-        .with_retry(Retry::within(time("wait")))
+    let ttl = arguments.time("recoverAfter").unwrap_or(time("ttl"));
+    let mut config = Config::new(endpoint.quorum(), Ttl::new(ttl)?)?
+        .with_retry(arguments.time("wait").map_or(Retry::never(), Retry::within))
         .with_node_timeout(time("nodeTimeout"))?;
     if let Some(max_hold) = arguments.time("renewUpTo") {
         config = config.with_renewal(Renewal::up_to(max_hold));
@@ -73,6 +75,19 @@ fn operate(
             }
             Ok("ran".to_owned())
         }),
+        "once" => {
+            let keep = arguments.time("ttl").unwrap_or_default();
+            let guard = driver.begin(|endpoint, now, random, unix_time| {
+                endpoint.compete(now, name, config, keep, random, unix_time)
+            })?;
+
+            let ending = work(guard.fence);
+            if ending == "ran" {
+                guard.with(Endpoint::finish);
+            }
+            guard.release()?;
+            Ok(ending)
+        }
         "extend" => {
             let mut guard = driver.acquire(name, config)?;
             guard.extend_for(Ttl::new(arguments.time("duration").unwrap_or_default())?)?;
@@ -89,6 +104,9 @@ fn outcome_of(error: &Error) -> &'static str {
     };
     match error.cause() {
         _ if error.is_denied() => "denied",
+        _ if error.is_done() => "done",
+        _ if error.is_running() => "running",
+        _ if OBSTACLES.iter().any(|it| error.to_string().contains(it)) => "blocked",
         None => "invalid",
         Some(Cause::Contended { .. }) => "contended",
         Some(Cause::NoQuorum) => "outage",

@@ -23,6 +23,7 @@ use crate::embed::error::{Error, Failure};
 use crate::embed::ids::LockId;
 use crate::embed::local_queues::LocalQueues;
 use crate::load::{self, Lane, Link, SWEEP_INTERVAL, Slot, SlotUse, Ticket, Wanted, Window};
+use crate::recipes::job::Job;
 use crate::{Cause, Config, Event, Instant, NodeList, Proposal, Session, Tally};
 
 pub(super) struct Admission {
@@ -216,7 +217,15 @@ impl Endpoint {
         let config = entry.session.config();
         let place = if skips_local_queue(config) || admission.local_queues.enter(&entry.key, lock) {
             admission.enqueue(self.now, Lane::First, lock, entry);
-            admission.place_before_window(self.now, config, config.retry().wait())
+            let outages_before = admission.window.policy().outage_time(self.now);
+            match entry.terms {
+                Some(terms) => Place::BeforeWindow {
+                    wait: terms.outage_wait(),
+                    outages_before,
+                    until: self.now.saturating_add(terms.begin_within().min(load::MAX_ADMISSION)),
+                },
+                None => admission.place_before_window(self.now, config, config.retry().wait()),
+            }
         } else {
             Place::InLocalQueue
         };
@@ -258,7 +267,7 @@ impl Endpoint {
         } else if is_retry {
             self.admission.enqueue(self.now, Lane::Retry, lock, entry);
         } else {
-            self.input(self.now, lock, Session::handle_timeout);
+            self.input(self.now, lock, Job::handle_timeout);
         }
         self.advance(lock);
     }
@@ -372,7 +381,8 @@ impl Endpoint {
             // Spare calls with a longer node timeout than the witness: the nodes may be fast enough
             // for them.
             let is_affected = config.node_timeout() <= witness.session.config().node_timeout();
-            let wait_left = self.admission.wait_left(self.now, call, time_of_attempts(config));
+            let limit = entry.terms.map_or(time_of_attempts(config), |terms| terms.outage_wait());
+            let wait_left = self.admission.wait_left(self.now, call, limit);
             if is_affected && wait_left.is_zero() {
                 self.refuse(lock, self.error_of(entry, witness, Cause::NoQuorum));
             }
@@ -431,7 +441,13 @@ impl Endpoint {
                 true => call.rest_of_wait(self.now, &config),
                 false => self.admission.wait_left(self.now, &call, Duration::MAX),
             };
-            entry.session = Session::new(config.with_retry(config.retry().with_wait(wait)));
+            match entry.terms {
+                Some(terms) => entry.session.compete(call.arrived_at, terms),
+                None => {
+                    *entry.session =
+                        Session::new(config.with_retry(config.retry().with_wait(wait)));
+                }
+            }
             entry.session.retry_only_on_timeout();
             let _is_new = entry.session.acquire_on(self.now, &self.list, call.random, proposal);
             entry.session.set_waited(self.now.saturating_duration_since(call.arrived_at));

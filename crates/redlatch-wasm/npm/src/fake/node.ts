@@ -9,7 +9,7 @@ import { Scripts, lacks } from "./scripts.js";
 
 /**
  * To compete for a job, a client first takes a short lock, a *claim*, which the winner then
- * extends: see recipes/contest.ts. A key with at least this ttl counts as the winner's lock.
+ * extends: see `Job` in the core. A key with at least this ttl counts as the winner's lock.
  */
 const BEYOND_CLAIM_MS = 10_000;
 

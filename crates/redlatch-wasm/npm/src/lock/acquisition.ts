@@ -125,7 +125,8 @@ export class Acquisition implements Waiter {
                 this.#attemptEndsAt = Infinity;
                 attempts.noteVerdict();
                 if (this.queueNonce && !this.#isContended) this.#registerWaiter(this.queueNonce);
-                this.hold.registerList();
+                // A job that loses does not wait for the lock, and its program may exit next.
+                if (!this.#call.extras.run) this.hold.registerList();
                 return this.#noteContention();
             case EventKind.Cancelled:
                 attempts.cancel();
@@ -135,7 +136,8 @@ export class Acquisition implements Waiter {
                 return;
         }
 
-        const error = this.#errorOf(kind, votes, time);
+        const ofJob = this.#call.extras.run?.job.errorOf(this.hold, votes, time);
+        const error = ofJob ?? this.#errorOf(kind, votes, time);
         if (!error) return;
         if (this.#hasSpentDefaultBudget()) noteSpentBudget(error);
 

@@ -98,10 +98,11 @@ export class Attempts {
 
     /**
      * Calls `wake` for a timer that has fired. If the timer may start a retry, `wake` is deferred
-     * until a slot is free. The state machine tolerates late timers.
+     * until a slot is free. The state machine tolerates late timers. `maxQueued` is the time that
+     * a job may wait for the slot, and negative for any other lock.
      */
-    pace(wake: () => void): void {
-        const needsNoSlot = this.#isOver || this.#begunAt !== undefined;
+    pace(wake: () => void, maxQueued: number): void {
+        const needsNoSlot = this.#isOver || this.#begunAt !== undefined || maxQueued === 0;
         if (needsNoSlot) return wake();
 
         const proceed = ({ slot }: Admission): void => {
@@ -122,7 +123,8 @@ export class Attempts {
         this.#delayedWake = wake;
         const { context, names } = this.#call;
         const window = context.windows.of(names);
-        const admission = window.enter(Lane.Retry, ANY_LOCK, Infinity, this.#deadline);
+        const deadline = maxQueued < 0 ? this.#deadline : context.clock.performance() + maxQueued;
+        const admission = window.enter(Lane.Retry, ANY_LOCK, Infinity, deadline);
         if (admission instanceof Promise) void admission.then(proceed);
         else proceed(admission);
     }

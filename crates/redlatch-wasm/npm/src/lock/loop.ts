@@ -2,7 +2,15 @@
 // and this class passes each decision to the part that carries it out: the `Acquisition` until the
 // lock is granted, and the `Hold` from then on.
 import { keepProcess } from "../base/clock.js";
-import { type Answer, EventKind, HELD_LONG, Input, Op, type SlotUse } from "../base/constants.js";
+import {
+    type Answer,
+    EventKind,
+    HELD_LONG,
+    Input,
+    Op,
+    Setting,
+    type SlotUse,
+} from "../base/constants.js";
 import { type NodeError, type Vote, quoted } from "../base/error.js";
 import { warn } from "../base/events.js";
 import { throwIfProblem } from "../base/problem.js";
@@ -12,7 +20,7 @@ import type { Peer } from "../peers/peer.js";
 import { voteOf, warnOfOtherList } from "../quorum/votes.js";
 import { forgetAbandoned, unwatchTimer, watchTimer } from "./abandoned.js";
 import type { Acquisition } from "./acquisition.js";
-import type { Call } from "./call.js";
+import type { Call, Job } from "./call.js";
 import { Hold } from "./hold.js";
 
 export class LockLoop implements Output {
@@ -20,13 +28,16 @@ export class LockLoop implements Output {
     /** Set from the start of an acquire until its grant. */
     acquisition: Acquisition | undefined;
     readonly #names: readonly string[];
+    readonly #job: Job | undefined;
     /** The nodes' responses, collected for the next event. */
     #votes: Vote[] = [];
 
     /** Opens the lock in the module, which checks its names and settings. */
     constructor(call: Call) {
-        const { context, names, settings } = call;
+        const { context, names, settings, extras } = call;
         this.#names = names;
+        this.#job = extras.run?.job;
+        if (extras.run) settings[Setting.Waited] = context.clock.performance() - extras.run.since;
         this.hold = new Hold(call);
         const { sender } = this.hold;
 
@@ -47,6 +58,14 @@ export class LockLoop implements Output {
     send(id: number, node: number, op: Op, timeout: number): void {
         if (op === Op.Acquire) this.acquisition?.noteSent(timeout);
         this.hold.send(id, node, op, timeout);
+    }
+
+    read(number: number, nodes: number, timeout: number): void {
+        this.#job?.read(this.hold, number, nodes, timeout);
+    }
+
+    mark(nodes: number, timeout: number, isUrgent: boolean): void {
+        this.#job?.mark(this.hold, nodes, timeout, isUrgent);
     }
 
     repliedAt(node: number): number {
@@ -96,13 +115,14 @@ export class LockLoop implements Output {
      * to wait for a slot: see `Attempts.pace`.
      */
     wakeAfter(ms: number): void {
-        const { context, lifetime } = this.hold;
+        const { context, lifetime, sender } = this.hold;
         clearTimeout(lifetime.timer);
 
         const wake = (): void => this.hold.wake();
-        lifetime.timer = context.platform.wakeAfter(ms, () =>
-            this.acquisition ? this.acquisition.attempts.pace(wake) : wake(),
-        );
+        lifetime.timer = context.platform.wakeAfter(ms, () => {
+            if (!this.acquisition || sender.lock === undefined) return wake();
+            this.acquisition.attempts.pace(wake, context.core.max_queued(sender.lock));
+        });
         watchTimer(this.hold, ms);
     }
 

@@ -1,16 +1,28 @@
 // Runs a job once, although many replicas of a program start it. The replicas compete for a lock
-// that is named after the run (contest.ts). The winner works, and marks the run as done (mark.ts).
+// that is named after the run. The winner works, and marks the run as done.
 import { checkNumber, formatValue, namesOf } from "../base/arguments.js";
-import { Progress, RUN_SEPARATOR, WAIT_TOO_LONG } from "../base/constants.js";
-import { InvalidRequestError, traced } from "../base/error.js";
-import type { JobOptions } from "../base/options.js";
+import { ASK_TIMEOUT, NOT_MARKED, RUN_SEPARATOR, WAIT, WAIT_TOO_LONG } from "../base/constants.js";
+import {
+    DeadlineExceededError,
+    InvalidRequestError,
+    TooLateError,
+    UnconfirmedError,
+    type Vote,
+    quoted,
+    traced,
+} from "../base/error.js";
+import { warn } from "../base/events.js";
+import type { JobOptions, LockOptions } from "../base/options.js";
 import { withOutput } from "../base/wasm.js";
 import { Client } from "../client/client.js";
 import { type Work, awaitLastStep, runWork, workOf } from "../client/work.js";
+import type { Extras } from "../lock/call.js";
+import type { Lock } from "../lock/lock.js";
 import type { Context } from "../quorum/context.js";
-import { compete, readStateUntil } from "./contest.js";
-import { markDone } from "./mark.js";
-import { FOREVER, refuseShared, withCore } from "./shared.js";
+import { type Sighting, inspectNodes, keyOf } from "../quorum/inspect.js";
+import { noQuorum } from "../quorum/votes.js";
+import { JOB, Skipped, markAfterRelease } from "./job.js";
+import { extraRequests, keyIn, refuseShared, withCore } from "./shared.js";
 
 /**
  * The result of {@link runOnce}: this client `ran` the job, another one has finished it (`done`),
@@ -83,9 +95,8 @@ async function runJob<T>(
     rest: readonly unknown[],
 ): Promise<Outcome<T>> {
     const [given, work] = workOf<T>("once", rest);
-    // Refuse a client from another copy of the package. Its locks belong to that copy's `Lock`
-    // class, so `instanceof Lock` in `compete` would mistake a granted lock for a failure. The lock
-    // would then be renewed for ever, and block the job.
+    // Refuse a client from another copy of the package, whose module may number its verdicts
+    // differently, and whose errors belong to other classes.
     if (!(redlatch instanceof Client)) {
         throw new InvalidRequestError("the client is of another copy of redlatch; keep only one");
     }
@@ -103,9 +114,17 @@ async function runJob<T>(
 
     const ttl = ttlOf(context, keep, recoverAfter);
     const maxWait = options.maxAttempts === 1 ? 0 : given.wait;
-    const entry = { redlatch, context, name, keep, ttl, maxWait, needsLife, options };
-    const lock = await traced(compete(entry));
-    if (typeof lock === "string") return { state: lock };
+    const extras = extrasOf(context, keep, maxWait, needsLife, options);
+
+    let lock: Lock;
+    try {
+        lock = await traced(
+            redlatch.acquireLock(name, ttl, options, extras).catch(inTermsOf(name)),
+        );
+    } catch (error) {
+        if (error instanceof Skipped) return { state: error.state };
+        throw error;
+    }
 
     let output: T;
     try {
@@ -123,9 +142,79 @@ async function runJob<T>(
     return { state: "ran", output };
 }
 
+function extrasOf(
+    context: Context,
+    keep: number,
+    wait: number | undefined,
+    needsLife: boolean,
+    options: LockOptions,
+): Extras {
+    const { core, clock, platform } = context;
+    const unset = -1;
+    const since = clock.performance();
+    return {
+        kind: "renewed",
+        singleAttempt: "repeatAfterSplitVote",
+        beginBy: since + core.begin_within(keep, wait ?? unset),
+        maxOutage: core.outage_wait(keep, wait ?? unset),
+        run: {
+            job: JOB,
+            keep,
+            wait,
+            needsLife: needsLife && !platform.trustsWinners,
+            extraRequests: extraRequests(context, wait ?? WAIT, options),
+            since,
+        },
+    };
+}
+
+/** Returns a handler that rewords those errors of a lock whose advice does not fit a job. */
+function inTermsOf(name: string): (error: unknown) => never {
+    return (error) => {
+        const job = `job ${quoted([name])}`;
+        if (error instanceof TooLateError) {
+            throw new TooLateError(
+                `${job} was not locked in time; check the slow nodes`,
+                error.votes,
+            );
+        }
+        if (!(error instanceof DeadlineExceededError)) throw error;
+
+        const reason = "a node has just restarted, and counts again too late for its `keep`";
+        throw new DeadlineExceededError(`${job} was not run: ${reason}`);
+    };
+}
+
+/** Replaces the lock by the mark that its job is done. Rejects if the lock turns out to be lost. */
+async function markDone(lock: Lock, keep: number, options: LockOptions): Promise<void> {
+    const { hold, resources } = lock;
+    const reportUnmarked = (votes: readonly Vote[]): void => {
+        const errors = votes.flatMap(({ node, error }) =>
+            error ? `${node}: ${error.message}` : [],
+        );
+        hold.publishEvent("not-marked");
+        warn([`redlatch: job ${quoted(resources)} ${NOT_MARKED}`, ...errors].join("; "));
+    };
+
+    // If the lock was lost, `release` rejects once the remaining keys are released.
+    if (hold.loss) return hold.release();
+    if (lock.remaining() === 0) {
+        const votes = await markAfterRelease(hold, keep);
+        return votes && reportUnmarked(votes);
+    }
+
+    await hold.finish(keep).catch((error: unknown) => {
+        if (error instanceof UnconfirmedError) return reportUnmarked(error.votes);
+
+        // With `releaseInBackground`, warn of a loss as well, because no caller receives it.
+        if (options.releaseInBackground) reportUnmarked([]);
+        throw error;
+    });
+}
+
 /**
- * Resolves to `true` if a client has finished `job` for this `run`. Also resolves to `false` if too
- * few nodes reply, or if they reject authentication.
+ * Resolves to `true` if a client has finished `job` for this `run`. Rejects with `NoQuorumError` if
+ * too few nodes reply to tell.
  */
 export async function isDone(
     redlatch: Client,
@@ -133,13 +222,26 @@ export async function isDone(
     run: string | number | Date,
 ): Promise<boolean> {
     const context = await redlatch.ready();
-    const progress = await withCore(context, (contest) => {
-        // Use a contest only to interpret the nodes' replies. It makes no attempt, so its wait is
-        // 0.
-        contest.contest(FOREVER, 0, 0, false, 0, false);
-        return readStateUntil(Progress.NotDone, context, contest, nameOf(job, run), context.nodes);
+    const names = [nameOf(job, run)];
+
+    return withCore(context, async (core) => {
+        let result = -1;
+        const isEnough = (replies: (Sighting | undefined)[], node: number): boolean => {
+            const key = keyIn(replies[node]);
+            if (key) result = core.is_done(node, ...keyOf(key));
+            return result >= 0;
+        };
+
+        core.observe();
+        const replies = await inspectNodes(context, names, ASK_TIMEOUT, isEnough);
+        if (result >= 0) return result === 1;
+
+        const votes = context.nodes.map(({ name: node }, index): Vote => {
+            const error = replies[index]?.error;
+            return error ? { node, vote: "failed", error } : { node, vote: "accepted" };
+        });
+        throw noQuorum(context.core, `job ${quoted(names)}`, votes);
     });
-    return progress === Progress.Done;
 }
 
 /** Returns a run's lock name, which is the same on all replicas in any time zone. @internal */

@@ -28,7 +28,7 @@ export function refuseShared({ shared }: LockOptions): void {
 }
 
 /** Borrows a `Core` from the pool `idleCores`, to hold the state of one recipe call. */
-export function borrowCore({ clock, core, nodes, idleCores }: Context): Core {
+function borrowCore({ clock, core, nodes, idleCores }: Context): Core {
     // Take the class from the client's own `Core`. The client may come from another copy of the
     // package, and only that copy has loaded the module.
     const Loaded = core.constructor as typeof Core;

@@ -91,9 +91,10 @@ impl Redlatch {
         loop {
             self.inner.sleep(delay).await;
             let campaign = async {
-                let slot = self.admit(Lane::First, role, options, Duration::MAX).await?;
+                let slot = self.admit(Lane::First, role, options).await?;
                 let options = options.clone().after(slot.outage);
-                let (lock, granted) = self.send_acquire(slot, role.clone(), &options, 0).await?;
+                let (lock, granted) =
+                    self.send_acquire(slot, role.clone(), &options, 0, &|_| {}).await?;
                 *latest = Some(lock);
                 granted.await
             };

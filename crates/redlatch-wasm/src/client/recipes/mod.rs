@@ -1,9 +1,9 @@
 //! Recipes on top of locks.
 
 mod lead;
-mod mark;
 mod names;
 mod once;
+mod queries;
 mod revoke;
 mod semaphore;
 

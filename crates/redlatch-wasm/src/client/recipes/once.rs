@@ -1,19 +1,19 @@
 //! Runs a job once, although many replicas of a program start it.
 
 use std::fmt;
-use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use redlatch_core::NodeId;
 use redlatch_core::internal::inspection::Sighting;
 use redlatch_core::internal::load::Lane;
-use redlatch_core::internal::recipes::once::{self, Contest, Step};
-use redlatch_core::internal::settings::{ASK_TIMEOUT, MAX_REQUESTS};
-use redlatch_core::{NodeId, NodeSet};
-use redlatch_types::{Error, Options, Outcome, Resources};
+use redlatch_core::internal::recipes::once::{Contest, Terms};
+use redlatch_core::internal::settings::ASK_TIMEOUT;
+use redlatch_types::{Error, Options, Outcome, Resources, Votes};
 
-use super::mark::mark_done;
-use crate::client::{Guard, LeaseView, Redlatch};
+use super::queries;
+use crate::client::host::Host;
+use crate::client::{Guard, Inner, LeaseView, Redlatch};
+use crate::driver::Driver;
+use crate::nodes::NodeError;
 
 impl Redlatch {
     /// Runs `work` unless another client has run `job` for the same `run`, or is running it. In
@@ -112,25 +112,22 @@ impl Redlatch {
         work: impl AsyncFnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Outcome<T>, E> {
         self.inner.check_runtime()?;
-        let guard = match self.compete(name, &keep, needs_life).await? {
-            Outcome::Ran(guard) => guard,
-            Outcome::DoneElsewhere => return Ok(Outcome::DoneElsewhere),
-            Outcome::RunningElsewhere => return Ok(Outcome::RunningElsewhere),
+        let guard = match self.compete(name, &keep, needs_life).await {
+            Ok(guard) => guard,
+            Err(error) => return Ok(error.into_outcome()?),
         };
 
         let (guard, result) = guard.run(work).await?;
         match result {
             Ok(output) => {
-                let mark = mark_done(self.inner.clone(), guard, keep.ttl);
-                self.inner.finish(mark).await.transpose()?;
+                self.inner.finish(guard.mark_done(keep.ttl)).await.transpose()?;
                 Ok(Outcome::Ran(output))
             }
             Err(error) => Err(guard.fail(error).await),
         }
     }
 
-    /// Returns `true` if a client has finished `job` for this `run`. Returns `false` also if too
-    /// few nodes reply, or if authentication fails.
+    /// Returns `true` if a client has finished `job` for this `run`.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -148,136 +145,57 @@ impl Redlatch {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the names cannot be locked.
+    /// [`Error::NoQuorum`] if too few nodes reply to tell, and [`Error::Invalid`] if the names
+    /// cannot be locked.
     pub async fn is_done(&self, job: &str, run: impl fmt::Display) -> Result<bool, Error> {
-        self.inner.check_runtime()?;
-        let quorum = self.inner.quorum;
-        let mut contest = Contest::new(self.inner.now(), quorum, Duration::MAX, None, false);
-        let is_enough = |node, sighting: &Sighting| {
-            contest.handle_sighting(self.inner.now(), node, sighting);
+        let inner = &self.inner;
+        inner.check_runtime()?;
+        let resources = Resources::of_run(job, run);
+        let target = inner.target(&resources)?;
+
+        let mut contest = Contest::observing(inner.now(), inner.quorum);
+        let mut errors = vec![None; inner.nodes.len()];
+        let is_enough = |node: NodeId, result: Result<Sighting, NodeError>| {
+            match result {
+                Ok(sighting) => _ = contest.handle_sighting(inner.now(), node, &sighting),
+                Err(error) => errors[node.index()] = Some(error.to_string()),
+            }
             contest.is_done().is_some()
         };
-        self.read_state(&Resources::of_run(job, run), quorum.nodes(), ASK_TIMEOUT, is_enough)
-            .await?;
-        Ok(contest.is_done() == Some(true))
+        queries::read_key(inner, &target, inner.quorum.nodes(), ASK_TIMEOUT, is_enough).await;
+
+        contest.is_done().ok_or_else(|| {
+            let names = inner.nodes.iter().map(|node| node.name.clone());
+            Error::NoQuorum { resources, votes: Votes::of_reads(names.zip(errors)) }
+        })
     }
 
-    /// Competes with other clients for the lock `name`, which stands for one run of a job. Returns
-    /// `Outcome::Ran` with the guard if this client wins, although the job has yet to run. For
-    /// `needs_life`, see [`Contest::watching`].
+    /// Competes with other clients for the lock `name`, which stands for one run of a job.
     async fn compete(
         &self,
         name: Resources,
         keep: &Options,
         needs_life: bool,
-    ) -> Result<Outcome<Guard>, Error> {
-        let inner = &self.inner;
-        let options = keep.clone().for_run(&inner.defaults, inner.dialect, inner.is_metered)?;
-        let wait = keep.job_wait();
-        let extra = inner.extra_requests(wait.unwrap_or(Options::WAIT), &options);
-        let mut contest = Contest::new(inner.now(), inner.quorum, keep.ttl, wait, inner.is_http)
-            .with_extra_requests(extra.unwrap_or(0))
-            .watching(needs_life);
-
-        let begun_at = inner.runtime.steady();
-        let begin_by =
-            begun_at.saturating_add(once::begin_within(keep.ttl, wait.unwrap_or_default()));
-
-        let mut lane = Lane::First;
-        let mut last_error = Error::Closed;
-        loop {
-            match contest.next(inner.now(), inner.random_byte()?) {
-                Step::Attempt { after } => {
-                    inner.sleep(after).await;
-
-                    let spent = contest.spent_requests();
-                    let left =
-                        options.clone().after(inner.runtime.steady().saturating_sub(begun_at));
-                    let slot = self.admit(lane, &name, &left, begin_by).await?;
-                    lane = Lane::Retry;
-
-                    let sent_at = inner.runtime.steady();
-                    let for_claim = options.for_claim(keep.ttl, Duration::ZERO, Duration::MAX);
-                    let claim = self.start_in(slot, name.clone(), &for_claim, spent).await;
-                    let guard = match claim {
-                        Ok(claim) => self.prolong(claim, &options, &mut contest).await,
-                        // The nodes may have forgotten another replica's run by now.
-                        Err(error @ Error::DeadlineExceeded { .. }) => return Err(error),
-                        Err(error) => Err(error),
-                    };
-
-                    match guard {
-                        Ok(guard) => return Ok(Outcome::Ran(guard)),
-                        Err(error) => last_error = error,
-                    }
-                    contest.handle_postponement(inner.postponement(sent_at));
-                    contest.handle_failure(inner.now(), last_error.failure());
-                }
-                Step::Look { after, nodes } => {
-                    inner.sleep(after).await;
-                    let timeout = contest.read_timeout(inner.now());
-                    let is_enough =
-                        |node, seen: &Sighting| contest.handle_sighting(inner.now(), node, seen);
-                    self.read_state(&name, nodes, timeout, is_enough).await?;
-                }
-                Step::Done => return Ok(Outcome::DoneElsewhere),
-                Step::Running => return Ok(Outcome::RunningElsewhere),
-                Step::Blocked(obstacle) => {
-                    let retry_after = contest.retry_after(inner.now(), obstacle);
-                    return Err(last_error.blocked(name, obstacle, retry_after));
-                }
-                Step::Fail if extra.is_none() && contest.spent_requests() == MAX_REQUESTS => {
-                    return Err(last_error.with_spent_budget());
-                }
-                Step::Fail => return Err(last_error),
-            }
-        }
-    }
-
-    /// Extends a *claim*, the short-lived lock that an attempt acquires, into a lock with these
-    /// options. Retries a failed extension until the claim has only `LAST_EXTENSION` left, and then
-    /// releases the claim.
-    async fn prolong(
-        &self,
-        claim: Guard,
-        options: &Options,
-        contest: &mut Contest,
     ) -> Result<Guard, Error> {
-        if options.ttl < once::MIN_KEEP {
-            return Ok(claim);
-        }
-
-        let (guard, token) = claim.with_config(self.inner.config(options)?)?;
-        while let Err(error) = guard.extend().await {
-            contest.handle_failed_extension(token);
-            if guard.remaining() <= once::LAST_EXTENSION {
-                return Err(guard.fail(error.not_prolonged()).await);
-            }
-            self.inner.sleep(once::PAUSE).await;
-        }
-        Ok(guard)
-    }
-
-    /// Reads a lock on these nodes, until `is_enough` returns true or every node has replied or
-    /// timed out.
-    async fn read_state(
-        &self,
-        name: &Resources,
-        nodes: NodeSet,
-        timeout: Duration,
-        mut is_enough: impl FnMut(NodeId, &Sighting) -> bool,
-    ) -> Result<(), Error> {
-        let target = self.inner.target(name)?;
-        let read = async |node: NodeId| {
-            (node, self.inner.inspect_node(timeout, node.index(), &target).await)
+        let Inner { defaults, dialect, is_http, is_metered, .. } = &*self.inner;
+        let terms = keep.to_terms(needs_life);
+        let extra =
+            self.inner.extra_requests(terms.wait.unwrap_or(Options::WAIT), &self.options(keep));
+        let terms = Terms {
+            is_http: *is_http,
+            is_metered: *is_metered,
+            extra_requests: extra.unwrap_or(0),
+            ..terms
         };
-        let mut replies: FuturesUnordered<_> = nodes.iter().map(read).collect();
+        let options = keep.clone().for_run(defaults, *dialect, terms)?;
 
-        while let Some((node, reply)) = replies.next().await {
-            if reply.is_ok_and(|sighting| is_enough(node, &sighting)) {
-                break;
-            }
-        }
-        Ok(())
+        let since = self.inner.now();
+        let prepare = |driver: &Driver<Host>| {
+            driver.host.send_query.get_or_init(|| queries::send);
+            driver.session().compete(since, terms);
+        };
+        let slot = self.admit(Lane::First, &name, &options).await?;
+        let (_, granted) = self.send_acquire(slot, name, &options, 0, &prepare).await?;
+        granted.await
     }
 }

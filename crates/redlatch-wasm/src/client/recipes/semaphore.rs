@@ -93,7 +93,7 @@ impl Semaphore {
         let explain = |error: Error| error.of_semaphore(&permits.name);
 
         let longest = permits.lock(permits.count);
-        let slot = redlatch.admit(Lane::First, &longest, &options, Duration::MAX).await;
+        let slot = redlatch.admit(Lane::First, &longest, &options).await;
         let slot = slot.map_err(explain)?;
         self.compare_permits();
 

@@ -1,20 +1,21 @@
-//! Replicas that run one job with the shipped `Contest` and `Session`, and their nodes.
+//! Replicas that run the shipped `Job`, and their nodes. A planted bug changes what a job is told,
+//! or what is done with its output.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use redlatch_core::internal::inspection::Sighting;
-use redlatch_core::internal::recipes::Failure;
-use redlatch_core::internal::recipes::mark::{MarkEnd, MarkRound, Marking};
-use redlatch_core::internal::recipes::once::{self, Contest, Step};
+use redlatch_core::internal::recipes::job::{Job, Query, QueryKind};
+use redlatch_core::internal::recipes::once::{self, Terms, Verdict};
 use redlatch_core::internal::settings::MAX_REQUESTS;
 use redlatch_core::wire::{Answer, Dialect, Form, Keys, Wire};
 use redlatch_core::{
-    Cause, Command, CommandId, Config, Event, Instant, Lease, NodeId, Op, Quorum, Renewal, Reply,
-    Session, Token, Ttl,
+    Cause, Command, CommandId, Config, Event, Instant, NodeId, NodeList, Op, Quorum, Released,
+    Renewal, Reply, Session, Token, Ttl,
 };
 use redlatch_node::{Key, Node, Value, no_listener};
 
-use crate::kernel::{Due, EPOCH_MS, Kernel, MS, Output, lend};
+use crate::kernel::{Due, EPOCH_MS, Kernel, MS, lend};
 
 pub(crate) const KEEP: Duration = Duration::from_secs(3_600);
 const NAME: &[u8] = b"job@1";
@@ -97,8 +98,8 @@ pub(crate) enum Bug {
     OneNodeIsEvidence,
     /// The winner releases its lock when it is done.
     ForgetsRun,
-    /// A replica ignores the pauses between its attempts and inspections (`Step::Look`).
-    NeverPauses,
+    /// A replica reads all nodes where one would do.
+    ReadsAllNodes,
     /// The winner sends its mark only once.
     MarksOnce,
     /// A replica that cannot extend its claim fails (`FailsWithClaim`), or mistakes its own keys
@@ -153,8 +154,7 @@ pub(crate) struct Outcome {
     pub(crate) max_requests: u64,
     /// How many nodes have the mark shortly before `keep` has passed, and shortly after.
     pub(crate) marks: [usize; 2],
-    /// Whether the winner has stopped resending its "done" mark without a confirmation. A real
-    /// driver reports that.
+    /// Whether the winner has reported that its "done" mark is unconfirmed.
     pub(crate) is_mark_unconfirmed: bool,
 }
 
@@ -166,7 +166,7 @@ impl Scenario {
             kernel: Kernel::new(seed),
             nodes: (1..=self.nodes as u64).map(Node::new).collect(),
             replicas: Vec::new(),
-            sessions: Vec::new(),
+            queries: BTreeSet::new(),
             outcome: Outcome::default(),
             runs: 0,
             claimed_at: None,
@@ -180,38 +180,21 @@ impl Scenario {
             let key = Key { token: Token::new([7; 16], 1), expires_at: EPOCH_MS + 60 };
             world.nodes[self.nodes - 1].set_key(NAME, Some(key));
         }
-        let wait = match self.bug {
-            Some(Bug::NoPatience) => Some(0),
-            Some(Bug::LongPatience) => Some(10_000),
-            Some(_) | None => Some(self.wait_ms).filter(|wait| *wait > 0),
-        };
         for replica in 0..self.replicas {
-            let at = if replica == 0 {
-                0
-            } else {
-                self.late_ms * MS + world.kernel.dice.between(0, self.spread_ms * MS)
-            };
-            let (now, wait) = (Instant::from_nanos(at), wait.map(Duration::from_millis));
-            let contest = Contest::new(now, world.quorum, self.keep, wait, true)
-                .watching(self.needs_life && self.bug != Some(Bug::TrustsKey));
-            world.replicas.push(Replica {
-                contest,
-                began: at,
-                look: 0,
-                requests: 0,
-                won: None,
-                died: u64::MAX,
-                mark: None,
-            });
-            world.kernel.at(at, replica, Own::Step(0));
+            let late = self.late_ms * MS + world.kernel.dice.between(0, self.spread_ms * MS);
+            let began = if replica == 0 { 0 } else { late };
+            let job = world.job(Instant::from_nanos(began));
+            world.replicas.push(Replica::new(job, began));
+            world.kernel.at(began, replica, Own::Begin);
         }
-        while let Some((number, due)) = world.kernel.advance() {
+
+        while let Some((replica, due)) = world.kernel.advance() {
             match due {
-                Due::Command(command) => world.run_command(number, command),
+                Due::Command(command) => world.run_command(replica, command),
                 // Treat every input as a timer. This world has no notifications, and its replies
                 // have no hints.
-                Due::Input(_) => world.input(number, Session::handle_timeout),
-                Due::Own(event) => world.handle(number, event),
+                Due::Input(_) => world.input(replica, Job::handle_timeout),
+                Due::Own(event) => world.handle(replica, event),
             }
         }
         world.end()
@@ -219,59 +202,49 @@ impl Scenario {
 }
 
 struct Replica {
-    contest: Contest,
+    job: Job<()>,
     began: u64,
-    /// The number of the pending inspection. Replies to earlier inspections are dropped.
-    look: u64,
     requests: u64,
+    has_failed_attempt: bool,
+    is_working: bool,
     /// When the replica's claim was granted, and when the replica released it. The interval has no
     /// end if the replica never releases.
     won: Option<(u64, u64)>,
     /// When the last command of a crashed replica has arrived.
     died: u64,
-    mark: Option<(Marking, Token)>,
+    is_stopped: bool,
+    /// How many nodes have confirmed the mark.
+    marks: usize,
 }
 
 impl Replica {
-    fn mark(&mut self) -> &mut (Marking, Token) {
-        self.mark.as_mut().expect("the job has ended")
+    const fn new(job: Job<()>, began: u64) -> Self {
+        Self {
+            job,
+            began,
+            requests: 0,
+            has_failed_attempt: false,
+            is_working: false,
+            won: None,
+            died: u64::MAX,
+            is_stopped: false,
+            marks: 0,
+        }
     }
 }
 
-/// One lock of a replica.
-struct Hold {
-    replica: usize,
-    session: Session,
-    stage: Stage,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Stage {
-    Claiming,
-    Prolonging,
-    Working,
-    Over,
-}
+/// One node's part of a query. The number is unique.
+type Part = (u64, NodeId, QueryKind);
 
 /// An event of this world. Its number identifies a replica.
 enum Own {
-    /// The inspection with this number is over.
-    Step(u64),
-    Attempt,
-    Look(NodeId, u64),
-    Sighting(NodeId, u64, Value),
-    /// A reply for the session with this number.
-    Reply(usize, CommandId, Reply),
-    Extend(usize),
-    Worked(usize),
-    /// The latest round of sending the "done" mark has timed out.
-    MarkRound,
-    /// The fills that were sent after a `MarkRound` have timed out, so the next round may begin.
-    NextMark,
-    SendMark(NodeId, Ttl),
-    Mark(NodeId, Ttl),
-    Fill(NodeId, Ttl),
-    Marked(NodeId, bool),
+    Begin,
+    Reply(CommandId, Reply),
+    Worked,
+    /// A query reaches its node.
+    Query(Part),
+    /// A query has this reply, or has failed or timed out.
+    Result(Part, Option<Value>),
 }
 
 struct World {
@@ -280,7 +253,8 @@ struct World {
     kernel: Kernel<Own>,
     nodes: Vec<Node>,
     replicas: Vec<Replica>,
-    sessions: Vec<Hold>,
+    /// The numbers of the queries that have no result yet.
+    queries: BTreeSet<u64>,
     outcome: Outcome,
     runs: usize,
     /// When the first claim was granted.
@@ -289,59 +263,45 @@ struct World {
 }
 
 impl World {
+    fn job(&self, began: Instant) -> Job<()> {
+        let Scenario { keep, recover_after, max_hold, wait_ms, needs_life, bug, .. } =
+            self.scenario;
+        let ttl = once::lock_ttl(keep, recover_after, None).expect("legal times");
+        let config = Config::new(self.quorum, Ttl::new(ttl).expect("a ttl")).expect("a long ttl");
+        let wait = match bug {
+            Some(Bug::NoPatience) => Some(0),
+            Some(Bug::LongPatience) => Some(10_000),
+            Some(_) | None => Some(wait_ms).filter(|wait| *wait > 0),
+        };
+        let wait = wait.map(Duration::from_millis);
+        let needs_life = needs_life && bug != Some(Bug::TrustsKey);
+
+        let mut job = Job::from(Session::new(config.with_renewal(Renewal::up_to(max_hold))));
+        job.set_max_commands(MAX_REQUESTS);
+        job.compete(began, Terms { keep, wait, needs_life, is_http: true, ..Terms::default() });
+        job
+    }
+
     fn handle(&mut self, replica: usize, event: Own) {
         match event {
-            Own::Step(look) if look == self.replicas[replica].look => self.step(replica),
-            Own::Attempt => self.attempt(replica),
-            Own::Look(node, look) => {
-                let mut buffer = [0; 256];
-                let args = wire().encode_look(false, &mut buffer).expect("a command");
-                if let Some(value) = self.execute(replica, node, args.as_slice()) {
-                    self.send(replica, node, Own::Sighting(node, look, value));
+            Own::Begin => {
+                let nonce = u128::from(self.kernel.dice.next()).to_be_bytes();
+                self.input(replica, |job, now| job.acquire(now, nonce, None).expect("it is idle"));
+                self.replicas[replica].is_stopped = replica == 0 && self.has_fault(Fault::Frozen);
+            }
+            Own::Reply(id, reply) => self.input(replica, |it, now| it.handle_reply(now, id, reply)),
+            Own::Worked if self.replicas[replica].is_working => self.finish(replica),
+            Own::Query(part @ (_, node, kind)) => {
+                let value = self.run_query(replica, node, kind);
+                self.transmit(replica, node, Due::Own(Own::Result(part, value)));
+            }
+            Own::Result((number, node, kind), value) if self.queries.remove(&number) => {
+                match kind {
+                    QueryKind::Read(read) => self.take_sighting(replica, read, node, value),
+                    QueryKind::Mark { op, .. } => self.take_mark(replica, node, op, value),
                 }
             }
-            Own::Sighting(node, look, value) if look == self.replicas[replica].look => {
-                let sighting = lend(&value, Sighting::of).expect("an answer to a look");
-                let (now, contest) = (self.kernel.instant(), &mut self.replicas[replica].contest);
-                let is_credulous = self.scenario.bug == Some(Bug::OneNodeIsEvidence);
-                let nodes = self.quorum.nodes().iter().filter(|it| *it == node || is_credulous);
-                let is_enough = nodes.map(|it| contest.handle_sighting(now, it, &sighting)).last();
-                if is_enough == Some(true) {
-                    self.step(replica);
-                }
-            }
-            Own::Reply(hold, id, reply) => {
-                self.input(hold, |it, now| it.handle_reply(now, id, reply))
-            }
-            // Ignore the error: if the lock is lost, the session also reports that as an event.
-            Own::Extend(hold) => self.input(hold, |session, now| _ = session.extend(now)),
-            Own::Worked(hold) if self.sessions[hold].stage == Stage::Working => {
-                self.finish(replica, hold)
-            }
-            Own::MarkRound => {
-                self.fill(replica, self.scenario.bug != Some(Bug::FillsAfterMajority));
-                self.kernel.after(200 * MS, replica, Own::NextMark);
-            }
-            Own::NextMark => self.mark(replica),
-            Own::Fill(node, ttl) => {
-                if self.store_mark(replica, node, ttl, true) == Some(Value::Status("OK")) {
-                    self.send(replica, node, Own::Marked(node, true));
-                }
-            }
-            Own::SendMark(node, ttl) => self.send(replica, node, Own::Mark(node, ttl)),
-            Own::Mark(node, ttl) => {
-                if self.scenario.bug == Some(Bug::FillsInScript) {
-                    self.handle(replica, Own::Fill(node, ttl));
-                }
-                if let Some(value) = self.store_mark(replica, node, ttl, false) {
-                    self.send(replica, node, Own::Marked(node, value == Value::ints([1])));
-                }
-            }
-            Own::Marked(node, is_stored) => {
-                self.replicas[replica].mark().0.handle_answer(node, is_stored);
-                self.fill(replica, false);
-            }
-            Own::Step(_) | Own::Sighting(..) | Own::Worked(_) => {}
+            Own::Worked | Own::Result(..) => {}
         }
     }
 
@@ -357,222 +317,183 @@ impl World {
 
     // The loop of a driver.
 
-    fn step(&mut self, replica: usize) {
-        let (now, random) = (self.kernel.now(), self.kernel.dice.next() as u8);
-        let Replica { contest, look, .. } = &mut self.replicas[replica];
-        *look += 1;
-        let look = *look;
-        let pauses = self.scenario.bug != Some(Bug::NeverPauses);
-        let due = |after| if pauses { now + nanos(after) } else { now };
-        match contest.next(Instant::from_nanos(now), random) {
-            Step::Attempt { after } => self.kernel.at(due(after), replica, Own::Attempt),
-            Step::Look { after, nodes } => {
-                let mut end = due(after);
-                for node in nodes {
-                    let at = self.arrival(due(after));
-                    self.count(replica);
-                    self.kernel.at(at, replica, Own::Look(node, look));
-                    // A driver continues when all nodes have replied, or after a second.
-                    let may_hang = matches!(
-                        self.scenario.fault,
-                        Some(Fault::Hang | Fault::Loss | Fault::Stall)
-                    );
-                    end = end
-                        .max(at + if may_hang { 1_000 } else { self.scenario.round_trip_ms } * MS);
-                }
-                self.kernel.at(end, replica, Own::Step(look));
-            }
-            Step::Done => self.skip(replica, End::Done),
-            Step::Running => self.skip(replica, End::Running),
-            Step::Blocked(_) | Step::Fail => {
-                let call_ms = (now - self.replicas[replica].began) / MS;
-                self.outcome.slowest_error_ms = self.outcome.slowest_error_ms.max(call_ms);
-                self.outcome.ends.push(End::Error);
+    fn input(&mut self, replica: usize, input: impl FnOnce(&mut Job<()>, Instant)) {
+        if self.replicas[replica].is_stopped {
+            return;
+        }
+
+        input(&mut self.replicas[replica].job, self.kernel.instant());
+        loop {
+            let job = &mut self.replicas[replica].job;
+            if let Some(command) = job.poll_command() {
+                self.send_command(replica, command);
+            } else if let Some(query) = job.poll_query() {
+                self.send_query(replica, query);
+            } else if let Some(event) = job.poll_event() {
+                self.report(replica, event);
+            } else {
+                return self.kernel.set_timer(replica, job.poll_timeout());
             }
         }
     }
 
-    fn attempt(&mut self, replica: usize) {
-        let config = self.config();
-        let has_claim = self.scenario.bug != Some(Bug::NoClaim);
-        let mut session = Session::new(if has_claim { once::claim(config) } else { config });
-        let (now, nonce) = (self.kernel.instant(), u128::from(self.kernel.dice.next()));
-        session.set_max_commands(MAX_REQUESTS - self.replicas[replica].contest.spent_requests());
-        session.acquire(now, nonce.to_be_bytes(), None).expect("a new session is idle");
-        self.begin(replica, session, Stage::Claiming);
+    fn send_command(&mut self, replica: usize, mut command: Command) {
+        let (now, keep) = (self.kernel.now(), Ttl::new(self.scenario.keep).expect("a ttl"));
+        let won = &mut self.replicas[replica].won;
+        let is_of_claim = matches!(command.op, Op::Extend { .. }) && command.id.round() == 1;
+        if is_of_claim && command.id.sent().as_nanos() == now {
+            *won = Some((now, u64::MAX));
+            self.claimed_at.get_or_insert(now);
+        }
+
+        match (&mut command.op, self.scenario.bug) {
+            (Op::Acquire { ttl, .. }, Some(Bug::NoClaim)) => *ttl = keep,
+            (Op::Extend { ttl, .. }, Some(Bug::NoSurplus)) => *ttl = keep.min(*ttl),
+            (Op::Extend { ttl, .. }, Some(Bug::NoHeartbeats)) if command.id.round() > 1 => {
+                *ttl = Ttl::from_millis(1).expect("a ttl");
+            }
+            _ => {}
+        }
+        self.count(replica);
+        self.transmit(replica, command.id.node(), Due::Command(command));
     }
 
-    fn begin(&mut self, replica: usize, session: Session, stage: Stage) {
-        self.sessions.push(Hold { replica, session, stage });
-        self.drive(self.sessions.len() - 1);
-    }
+    fn send_query(&mut self, replica: usize, Query { nodes, timeout, kind }: Query) {
+        let reads_all = matches!(kind, QueryKind::Read(_)) && self.has_bug(Bug::ReadsAllNodes);
+        let is_withheld =
+            matches!(kind, QueryKind::Mark { op: Op::Mark { is_fill: true, .. }, .. })
+                && self.has_bug(Bug::FillsAfterMajority)
+                && self.replicas[replica].marks < self.quorum.majority();
 
-    /// Passes an input to a session, unless its replica is frozen.
-    fn input(&mut self, hold: usize, input: impl FnOnce(&mut Session, Instant)) {
-        let Hold { replica, session, .. } = &mut self.sessions[hold];
-        if *replica > 0 || self.scenario.fault != Some(Fault::Frozen) {
-            input(session, self.kernel.instant());
-            self.drive(hold);
+        for node in if reads_all { self.quorum.nodes() } else { nodes } {
+            let part = (self.kernel.dice.next(), node, kind);
+            self.queries.insert(part.0);
+            self.kernel.after(nanos(timeout), replica, Own::Result(part, None));
+            self.count(replica);
+            if !is_withheld {
+                self.transmit(replica, node, Due::Own(Own::Query(part)));
+            }
         }
     }
 
-    fn drive(&mut self, hold: usize) {
-        let replica = self.sessions[hold].replica;
-        while let Some(output) = self.kernel.poll(hold, &mut self.sessions[hold].session) {
-            match output {
-                Output::Command(command) => {
-                    self.count(replica);
-                    self.transmit(hold, command.id.node(), Due::Command(command));
-                }
-                Output::Event(event) => self.report(replica, hold, event),
-            }
+    fn take_sighting(&mut self, replica: usize, read: u32, node: NodeId, value: Option<Value>) {
+        let mut seen = value.and_then(|value| lend(&value, Sighting::of));
+        if let (Some(Sighting { token: Some(token), .. }), true) =
+            (&mut seen, self.has_bug(Bug::TrustsOwnKeys))
+        {
+            *token = Token::new([7; 16], 1);
         }
+
+        let is_credulous = self.has_bug(Bug::OneNodeIsEvidence) && seen.is_some();
+        let (list, nodes) = (NodeList::unchecked(self.quorum), self.quorum.nodes());
+        self.input(replica, |job, now| {
+            for node in nodes.iter().filter(|it| *it == node || is_credulous) {
+                job.handle_sighting(now, &list, (read, node), seen.ok_or(()));
+            }
+        });
     }
 
-    fn report(&mut self, replica: usize, hold: usize, event: Event) {
-        let (now, config) = (self.kernel.instant(), self.config());
-        let Hold { session, stage, .. } = &mut self.sessions[hold];
-        match (*stage, event) {
-            (Stage::Claiming, Event::Granted(_)) => {
-                let lease = session.hand_over(now).expect("it was just granted");
-                self.replicas[replica].won = Some((now.as_nanos(), u64::MAX));
-                self.claimed_at.get_or_insert(now.as_nanos());
-                let mut session = Session::adopt(config, now, &lease);
-                session.extend(now).expect("it is held");
-                self.begin(replica, session, Stage::Prolonging);
-            }
-            (Stage::Claiming, Event::Failed { cause, .. }) => {
-                let is_contended = matches!(cause, Cause::Contended { .. });
-                if is_contended && self.scenario.bug == Some(Bug::SkipsOnContention) {
-                    return self.skip(replica, End::Running);
-                }
-                let failure = if is_contended { Failure::Contended } else { Failure::Outage };
-                self.replicas[replica].contest.handle_failure(now, failure);
-                self.step(replica);
-            }
-            (Stage::Prolonging, Event::Extended(_))
-                if self.runs == 0 && self.scenario.fault == Some(Fault::Crash) =>
-            {
+    fn take_mark(&mut self, replica: usize, node: NodeId, op: Op, value: Option<Value>) {
+        let is_stored = value.map(|it| it == Value::ints([1]) || it == Value::Status("OK"));
+        self.replicas[replica].marks += usize::from(is_stored == Some(true));
+        if is_stored == Some(false) && self.has_bug(Bug::FillsAtOnce) {
+            self.store_mark(replica, node, as_fill(op));
+        }
+        self.input(replica, |job, now| job.handle_mark(now, node, is_stored.ok_or(())));
+    }
+
+    fn report(&mut self, replica: usize, event: Event) {
+        let Replica { job, won, has_failed_attempt, is_working, .. } = &mut self.replicas[replica];
+        match event {
+            Event::Granted(_) if self.runs == 0 && self.scenario.fault == Some(Fault::Crash) => {
                 self.runs += 1;
-                self.crash(replica, hold);
+                self.crash(replica);
             }
-            (Stage::Prolonging, Event::Extended(_)) => {
-                *stage = Stage::Working;
+            Event::Granted(_) => {
+                *is_working = true;
                 let work = self.scenario.work_ms * MS + self.kernel.dice.between(0, 2_000 * MS);
-                self.kernel.after(work, replica, Own::Worked(hold));
+                self.kernel.after(work, replica, Own::Worked);
             }
-            (Stage::Prolonging, Event::AtRisk { lease, .. }) => {
-                self.extension_failed(replica, hold, lease);
+            Event::Retrying { cause, .. } => {
+                *has_failed_attempt = true;
+                let has_claimed = won.is_some();
+                self.end_claim(replica);
+
+                if matches!(cause, Cause::Contended { .. }) && self.has_bug(Bug::SkipsOnContention)
+                {
+                    self.skip(replica, End::Running);
+                    self.replicas[replica].is_stopped = true;
+                } else if has_claimed && self.has_bug(Bug::FailsWithClaim) {
+                    self.replicas[replica].is_stopped = true;
+                }
             }
-            (Stage::Prolonging, Event::Lost { lease, .. }) => {
-                self.extension_failed(replica, hold, Lease { valid_until: now, ..lease });
+            Event::Failed { .. } => match job.verdict() {
+                Some(Verdict::Done) => self.skip(replica, End::Done),
+                Some(Verdict::Running) => self.skip(replica, End::Running),
+                Some(Verdict::Blocked(_) | Verdict::Overloaded) | None => {
+                    let call_ms = (self.kernel.now() - self.replicas[replica].began) / MS;
+                    self.outcome.slowest_error_ms = self.outcome.slowest_error_ms.max(call_ms);
+                    self.end_claim(replica);
+                    self.outcome.ends.push(End::Error);
+                }
+            },
+            Event::Lost { .. } => self.end_with(replica, End::Error),
+            Event::Released(released) => {
+                let is_confirmed =
+                    released == Released::Confirmed && !job.was_lost_before_release();
+                self.outcome.is_mark_unconfirmed |= job.is_marking() && !is_confirmed;
             }
-            (Stage::Working, Event::Lost { .. }) => self.end_with(replica, hold, End::Error),
-            (_, _) => {}
+            Event::Extended(_) | Event::AtRisk { .. } => {}
         }
     }
 
-    fn extension_failed(&mut self, replica: usize, hold: usize, lease: Lease) {
-        let now = self.kernel.instant();
-        if self.scenario.bug != Some(Bug::TrustsOwnKeys) {
-            self.replicas[replica].contest.handle_failed_extension(lease.token);
-        }
-
-        if lease.valid_until > now.saturating_add(once::LAST_EXTENSION) {
-            self.kernel.after(nanos(once::PAUSE), replica, Own::Extend(hold));
-        } else if self.scenario.bug == Some(Bug::FailsWithClaim) {
-            self.end_with(replica, hold, End::Error);
-        } else {
-            self.release(replica, hold);
-            self.replicas[replica].contest.handle_failure(now, Failure::Outage);
-            self.step(replica);
-        }
-    }
-
-    fn finish(&mut self, replica: usize, hold: usize) {
+    fn finish(&mut self, replica: usize) {
         self.runs += 1;
-        if self.runs == 1 && self.scenario.fault == Some(Fault::JobFails) {
-            self.end_with(replica, hold, End::JobFailed);
-        } else if self.runs == 1 && self.scenario.fault == Some(Fault::CrashAtEnd) {
-            self.crash(replica, hold);
-        } else if self.scenario.bug == Some(Bug::ForgetsRun) {
-            self.end_with(replica, hold, End::Ran);
+        if self.runs == 1 && self.has_fault(Fault::JobFails) {
+            self.end_with(replica, End::JobFailed);
+        } else if self.runs == 1 && self.has_fault(Fault::CrashAtEnd) {
+            self.crash(replica);
+        } else if self.has_bug(Bug::ForgetsRun) {
+            self.end_with(replica, End::Ran);
         } else {
-            let now = self.kernel.instant();
-            let lease = self.sessions[hold].session.hand_over(now).expect("it was not lost");
-            let validity = lease.valid_until.saturating_duration_since(now);
-            let mut marking = Marking::new(self.quorum, self.scenario.keep, validity, true);
-            marking.on_probation = self.sessions[hold].session.on_probation();
-            self.replicas[replica].mark = Some((marking, lease.token));
-            self.finished_at = Some(now.as_nanos());
-            if self.scenario.fault == Some(Fault::Revoked) {
+            self.finished_at = Some(self.kernel.now());
+            if self.has_fault(Fault::Revoked) {
                 self.nodes[..2].iter_mut().for_each(|node| node.set_key(NAME, None));
             }
             self.outcome.ends.push(End::Ran);
-            self.mark(replica);
+
+            self.replicas[replica].job.finish(self.scenario.keep, true);
+            self.input(replica, |job, now| job.release(now).expect("it was not lost"));
+            if self.has_bug(Bug::MarksOnce) {
+                self.replicas[replica].job.stop_marking();
+            }
         }
-        self.drive(hold);
     }
 
-    fn crash(&mut self, replica: usize, hold: usize) {
-        self.sessions[hold].session.hand_over(self.kernel.instant());
+    fn crash(&mut self, replica: usize) {
+        self.replicas[replica].is_stopped = true;
         self.replicas[replica].died = self.kernel.now() + self.scenario.round_trip_ms * MS;
     }
 
-    fn mark(&mut self, replica: usize) {
-        let now = self.kernel.now();
-        let elapsed = Duration::from_nanos(now - self.finished_at.unwrap_or(now));
-        let next = self.replicas[replica].mark().0.next(elapsed, false);
-        self.outcome.is_mark_unconfirmed |= next == Err(MarkEnd::Unconfirmed);
-        let Ok(round) = next else { return };
-        let at = now + nanos(round.after);
-        for node in round.nodes {
-            self.count(replica);
-            self.kernel.at(at, replica, Own::SendMark(node, round.ttl));
-        }
-        if self.scenario.bug != Some(Bug::MarksOnce) {
-            self.kernel.at(at + 1_000 * MS, replica, Own::MarkRound);
-        }
-    }
-
-    fn store_mark(
-        &mut self,
-        replica: usize,
-        node: NodeId,
-        ttl: Ttl,
-        is_fill: bool,
-    ) -> Option<Value> {
-        let op = Op::Mark { token: self.replicas[replica].mark().1, ttl, is_fill };
-        let mut buffer = [0; 256];
-        let args = wire().encode(&op, Form::Sha1, &mut buffer).expect("a mark");
-        self.execute(replica, node, args.as_slice())
-    }
-
-    fn fill(&mut self, replica: usize, is_round_over: bool) {
-        let elapsed = Duration::from_nanos(self.kernel.now() - self.finished_at.unwrap_or(0));
-        let (marking, _) = self.replicas[replica].mark();
-        let MarkRound { mut nodes, ttl, .. } = marking.take_fills(elapsed, is_round_over);
-        if self.scenario.bug == Some(Bug::FillsAtOnce) {
-            nodes = marking.rejected.minus(marking.stored);
-        }
-        for node in nodes {
-            self.count(replica);
-            self.send(replica, node, Own::Fill(node, ttl));
-        }
-    }
-
-    fn end_with(&mut self, replica: usize, hold: usize, end: End) {
-        self.release(replica, hold);
+    fn end_with(&mut self, replica: usize, end: End) {
+        self.replicas[replica].is_working = false;
+        self.end_claim(replica);
         self.outcome.ends.push(end);
+        self.input(replica, |job, now| _ = job.release(now));
     }
 
-    fn release(&mut self, replica: usize, hold: usize) {
-        let now = self.kernel.now();
-        self.sessions[hold].stage = Stage::Over;
-        let _lost = self.sessions[hold].session.release(Instant::from_nanos(now));
+    fn end_claim(&mut self, replica: usize) {
         if let Some((_, until)) = &mut self.replicas[replica].won {
-            *until = now + self.scenario.round_trip_ms * MS;
+            *until = (self.kernel.now() + self.scenario.round_trip_ms * MS).min(*until);
         }
+    }
+
+    fn has_bug(&self, bug: Bug) -> bool {
+        self.scenario.bug == Some(bug)
+    }
+
+    fn has_fault(&self, fault: Fault) -> bool {
+        self.scenario.fault == Some(fault)
     }
 
     /// Records a skip, and checks the invariant that every skip has a winner. The check reads only
@@ -593,18 +514,6 @@ impl World {
         self.outcome.ends.push(end);
     }
 
-    fn config(&self) -> Config {
-        let Scenario { keep, recover_after, max_hold, .. } = self.scenario;
-        let ttl = once::lock_ttl(keep, recover_after, None).expect("legal times");
-        let config = Config::new(self.quorum, Ttl::new(ttl).expect("a ttl")).expect("a long ttl");
-        let config = config.with_renewal(Renewal::up_to(max_hold));
-        match self.scenario.bug {
-            Some(Bug::NoHeartbeats) => config,
-            Some(Bug::NoSurplus) => once::winner(config, Duration::MAX, false),
-            Some(_) | None => once::winner(config, keep, false),
-        }
-    }
-
     // The network and the nodes.
 
     fn count(&mut self, replica: usize) {
@@ -617,10 +526,6 @@ impl World {
         if self.scenario.fault == Some(Fault::Stall) { at.max(2_000 * MS) } else { at }
     }
 
-    fn send(&mut self, replica: usize, node: NodeId, message: Own) {
-        self.transmit(replica, node, Due::Own(message));
-    }
-
     fn transmit(&mut self, number: usize, node: NodeId, due: Due<Own>) {
         let is_lost = match self.scenario.fault {
             Some(Fault::Hang) => node.index() == 0,
@@ -630,11 +535,10 @@ impl World {
                 Due::Own(_) | Due::Input(_) => matches!(due, Due::Own(Own::Reply(..))),
             },
             Some(Fault::Loss) => self.kernel.dice.chance(100),
-            Some(Fault::Frozen) => number == 0 && matches!(due, Due::Own(Own::Reply(..))),
             Some(_) | None => false,
         };
         if !is_lost {
-            let is_mark = matches!(due, Due::Own(Own::Mark(..)));
+            let is_mark = matches!(due, Due::Own(Own::Query((.., QueryKind::Mark { .. }))));
             let is_late = is_mark && self.scenario.fault == Some(Fault::LateMarks);
             let now = self.kernel.now();
             let at = self.arrival(now + if is_late { 2 * nanos(self.scenario.keep) } else { 0 });
@@ -642,13 +546,32 @@ impl World {
         }
     }
 
-    fn run_command(&mut self, hold: usize, Command { id, op, .. }: Command) {
-        let (replica, mut buffer) = (self.sessions[hold].replica, [0; 512]);
+    fn run_command(&mut self, replica: usize, Command { id, op, .. }: Command) {
+        let mut buffer = [0; 512];
         let args = wire().encode(&op, Form::Sha1, &mut buffer).expect("a command");
         let value = self.execute(replica, id.node(), args.as_slice());
         let answer = value.map(|value| lend(&value, |value| wire().decode(&op, value)));
         let reply = if let Some(Answer::Reply(it)) = answer { it } else { Reply::Unknown };
-        self.send(replica, id.node(), Own::Reply(hold, id, reply));
+        self.transmit(replica, id.node(), Due::Own(Own::Reply(id, reply)));
+    }
+
+    fn run_query(&mut self, replica: usize, node: NodeId, kind: QueryKind) -> Option<Value> {
+        let QueryKind::Mark { op, .. } = kind else {
+            let mut buffer = [0; 256];
+            let args = wire().encode_look(false, &mut buffer).expect("a command");
+            return self.execute(replica, node, args.as_slice());
+        };
+
+        if self.has_bug(Bug::FillsInScript) {
+            self.store_mark(replica, node, as_fill(op));
+        }
+        self.store_mark(replica, node, op)
+    }
+
+    fn store_mark(&mut self, replica: usize, node: NodeId, op: Op) -> Option<Value> {
+        let mut buffer = [0; 256];
+        let args = wire().encode(&op, Form::Sha1, &mut buffer).expect("a mark");
+        self.execute(replica, node, args.as_slice())
     }
 
     fn has_just_claimed(&self) -> bool {
@@ -667,7 +590,7 @@ impl World {
             Some(Fault::OutageAtEnd) => self.has_just_ended(1_000),
             Some(Fault::OutageWhileWorking) => (24_000..28_000).contains(&(self.kernel.now() / MS)),
             Some(Fault::CutOffAfterAttempt) => {
-                let has_attempted = self.replicas[replica].look > 1;
+                let has_attempted = self.replicas[replica].has_failed_attempt;
                 replica > 0 && has_attempted && self.kernel.now() < 10_000 * MS
             }
             Some(Fault::CutOff) => replica > 0 && self.kernel.now() < 7_000 * MS,
@@ -676,6 +599,11 @@ impl World {
         (!is_out && (node.index() > 0 || !is_down))
             .then(|| self.nodes[node.index()].execute(wall, args, &mut no_listener))
     }
+}
+
+fn as_fill(op: Op) -> Op {
+    let Op::Mark { token, ttl, .. } = op else { panic!("{op:?} is no mark") };
+    Op::Mark { token, ttl, is_fill: true }
 }
 
 fn wire() -> Wire<'static> {
