@@ -7,7 +7,7 @@ import { simulated } from "./simulated.js";
 import { at, compute, createInvocation, imitate, sleep, world } from "./world.js";
 
 const require = createRequire(`${FRESH}/`);
-const { Redlatch, adopt, handOver, revoke, upstash } = require("redlatch");
+const { Redlatch, adopt, handOver, once, revoke, upstash } = require("redlatch");
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
 const HOUR = 60 * MINUTE;
@@ -15,12 +15,12 @@ const HOUR = 60 * MINUTE;
 const RESOURCES = Array.from({ length: 8 }, (_, index) => `{order}:${index}`);
 
 /** Enters an invocation, and returns a client of three nodes that are 80 ms away. */
-function setUp({ runtime = "workerd", batch = true } = {}) {
+function setUp({ runtime = "workerd", batch = true, nodes: count = 3 } = {}) {
     imitate(runtime);
     world.invocation = createInvocation();
 
     const fault = { kind: "hang", nodes: 0, from: 0, to: HOUR };
-    const plan = { nodes: 3, trip: 80, cost: 0, fault };
+    const plan = { nodes: count, trip: 80, cost: 0, fault };
     const servers = createNodes(plan);
     const nodes = servers.map(({ index, fetch }) =>
         upstash({ url: `https://n${index}.test`, token: "secret", fetch, batch }),
@@ -206,5 +206,26 @@ for (const { runtime, ttl, seconds, isHeld } of waits) {
         assert.equal((await lock.check()) > 0, isHeld);
         assert.equal(Math.round((2 * world.now) / SECOND) / 2, seconds);
         assert.ok(world.invocation.requests <= 33, `${world.invocation.requests} requests`);
+    });
+}
+
+for (const runtime of ["workerd", "local workerd"]) {
+    simulated(`ten calls that watch their jobs share their requests in ${runtime}`, async () => {
+        const { client, servers } = setUp({ runtime, nodes: 1 });
+        const jobs = Array.from({ length: 10 }, (_, id) => `job${id}`);
+        for (const job of jobs) servers[0].execute(["SET", `${job}@1`, `${"a".repeat(32)}00000001`, "NX", "PX", `${HOUR}`]);
+
+        const errors = await Promise.all(jobs.map((job) => once(client, job, 1, HOUR, () => {}).catch((error) => error)));
+        assert.ok(errors.every((error) => /no sign of life/.test(error?.message)), `${errors[0]}`);
+        assert.ok(world.invocation.requests <= 15, `${world.invocation.requests} requests`);
+    });
+
+    simulated(`ten jobs of 23 s on three nodes share their heartbeats in ${runtime}`, async () => {
+        const { client } = setUp({ runtime });
+        const run = (id) => once(client, `job${id}`, 1, HOUR, () => sleep(23 * SECOND + 100 * id).then(() => id));
+
+        const ids = Array.from({ length: 10 }, (_, id) => id);
+        assert.deepEqual(await Promise.all(ids.map(run)), ids);
+        assert.ok(world.invocation.requests <= 45, `${world.invocation.requests} requests`);
     });
 }

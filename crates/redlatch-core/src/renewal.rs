@@ -76,6 +76,16 @@ impl Heartbeats {
     }
 }
 
+/// Returns `true` if a job's heartbeat that is due `at` may be sent `now`, with another job's.
+///
+/// It moves by at most a second, or a metered winner would soon have spent its heartbeats. And it
+/// stays 3.3 s after the previous one, or a replica could not tell it from a clock's error.
+#[cfg(feature = "alloc")]
+pub(crate) const fn may_hasten(now: Instant, renewed_at: Instant, at: Instant) -> bool {
+    at.nanos_since(now) <= nanos(Duration::from_secs(1))
+        && now.nanos_since(renewed_at) >= nanos(Duration::from_millis(3_300))
+}
+
 /// Returns when to renew a lease that is valid for `validity_nanos`: after a third of that time.
 /// Two thirds remain for retries.
 pub(crate) fn renew_at(now: Instant, valid_until: Instant, validity_nanos: u64) -> Instant {

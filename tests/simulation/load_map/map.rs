@@ -334,7 +334,7 @@ impl Verdict {
             match caller {
                 Caller::Holder | Caller::LongJob => verdict.lost_locks += 1,
                 Caller::Patient | Caller::ShortJob => verdict.failed_patient_calls += 1,
-                Caller::Impatient | Caller::Hurried | Caller::NotWaiting => {
+                Caller::Impatient | Caller::Hurried | Caller::NotWaiting | Caller::BriefJob => {
                     verdict.back_after = verdict.back_after.max(at.saturating_sub(fault_end));
                 }
             }

@@ -3,6 +3,7 @@
 //! Each client adds its own number to the first seed, so the four draw different samples.
 
 mod delays;
+mod late_jobs;
 mod map;
 mod network;
 mod oracle;

@@ -16,6 +16,7 @@ use fastrand::Rng;
 use redlatch_core::internal::load::MAX_ATTEMPTS_IN_FLIGHT;
 
 use super::delays::{Delays, Wave};
+use super::late_jobs;
 use super::network::{Fault, Link, Network};
 use super::plan::{Caller, Names, Outcome, Plan, Suite, arrivals, pick};
 
@@ -42,6 +43,8 @@ pub(crate) struct Oracle {
     numbers: Range<u64>,
     /// Whether the current situation has passed with the reference.
     is_feasible: bool,
+    /// Whether the plan of [`late_jobs`] has yet to run.
+    has_late_jobs: bool,
     drawn: usize,
     compared: usize,
     max_compared: usize,
@@ -94,7 +97,16 @@ impl Oracle {
         let drawn = numbers.clone().count();
         let max_compared = if selection.is_empty() { SAMPLE } else { drawn };
         let failures = Vec::new();
-        Self { seed, numbers, is_feasible: false, drawn, compared: 0, max_compared, failures }
+        Self {
+            seed,
+            numbers,
+            is_feasible: false,
+            has_late_jobs: selection.is_empty(),
+            drawn,
+            compared: 0,
+            max_compared,
+            failures,
+        }
     }
 
     fn situation(&self) -> Situation {
@@ -104,12 +116,22 @@ impl Oracle {
 
 impl Suite for Oracle {
     fn plan(&self) -> Option<Plan> {
+        if self.has_late_jobs {
+            return Some(late_jobs::plan());
+        }
+
         let is_reference = !self.is_feasible;
         let has_more = !self.numbers.is_empty() && self.compared < self.max_compared;
         has_more.then(|| Plan { is_reference, ..self.situation().plan() })
     }
 
     fn judge(&mut self, outcomes: &[Outcome]) -> String {
+        if std::mem::take(&mut self.has_late_jobs) {
+            let failure = late_jobs::judge(outcomes).err();
+            self.failures.extend(failure.clone());
+            return failure.unwrap_or_else(|| "late jobs: ok".to_owned());
+        }
+
         let situation = self.situation();
         let calls = situation.plan().calls;
         assert_eq!(calls.len(), outcomes.len());

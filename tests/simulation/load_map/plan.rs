@@ -68,6 +68,8 @@ pub(crate) enum Caller {
     Holder,
     /// Runs a job with `once`, which ends immediately.
     ShortJob,
+    /// The same without a wait, for a run that the nodes remember for only a few seconds.
+    BriefJob,
     /// Runs a job with `once` until [`Plan::end`].
     LongJob,
 }
@@ -136,7 +138,7 @@ impl Caller {
         match self {
             Self::Patient | Self::Impatient | Self::Holder | Self::ShortJob | Self::LongJob => wait,
             Self::Hurried => deadline,
-            Self::NotWaiting => Duration::ZERO,
+            Self::NotWaiting | Self::BriefJob => Duration::ZERO,
         }
     }
 
@@ -146,6 +148,7 @@ impl Caller {
             Self::Patient | Self::Impatient | Self::Hurried | Self::NotWaiting => CALL_TTL,
             Self::Holder => HOLDER_TTL,
             Self::ShortJob | Self::LongJob => JOB_KEEP,
+            Self::BriefJob => Duration::from_secs(4),
         }
     }
 
@@ -155,7 +158,7 @@ impl Caller {
     }
 
     pub(crate) const fn is_job(self) -> bool {
-        matches!(self, Self::ShortJob | Self::LongJob)
+        matches!(self, Self::ShortJob | Self::BriefJob | Self::LongJob)
     }
 }
 

@@ -265,6 +265,27 @@ impl Hold {
         extension.min(self.valid_until(config))
     }
 
+    /// Returns when the next extension starts, if one is scheduled.
+    #[cfg(feature = "alloc")]
+    pub(crate) const fn renewal_at(&self) -> Option<Instant> {
+        match self.extension {
+            Extension::Due(at) | Extension::Heartbeat(at) => Some(at),
+            Extension::Idle | Extension::Stopped | Extension::Running(_) => None,
+        }
+    }
+
+    /// Makes the next extension due, if [that is allowed](renewal::may_hasten).
+    #[cfg(feature = "alloc")]
+    pub(crate) fn hasten_renewal(&mut self, config: &Config, now: Instant) {
+        let renewed_at =
+            self.promises.valid_until(config.quorum()).minus_nanos(config.validity_nanos());
+        if let Extension::Due(at) | Extension::Heartbeat(at) = &mut self.extension
+            && renewal::may_hasten(now, renewed_at, *at)
+        {
+            *at = now.min(*at);
+        }
+    }
+
     /// Starts an extension, unless one is in flight. `is_due` means that the timer starts it,
     /// rather than the application.
     pub(crate) fn extend(&mut self, config: &Config, now: Instant, number: u32, is_due: bool) {

@@ -104,13 +104,14 @@ impl<E> Job<E> {
     pub fn compete(&mut self, since: Instant, terms: Terms) {
         let config = once::winner(*self.session.config(), terms.keep, terms.is_metered);
         let max_commands = self.session.max_commands();
-        self.session.restart(once::claim(config), max_commands);
+        let contest = Contest::new(since, config.quorum(), &terms);
+        self.session.restart(once::claim(config), budget(max_commands, &contest));
 
         self.run = Some(Box::new(Run {
             advance: Run::advance,
             config,
             terms,
-            contest: Contest::new(since, config.quorum(), &terms),
+            contest,
             phase: Phase::Attempting,
             timer: Instant::MAX,
             failure: (Cause::Cancelled, Tally::default()),
@@ -184,6 +185,31 @@ impl<E> Job<E> {
         {
             run.phase = Phase::Admitted;
         }
+    }
+
+    /// Returns `true` if a heartbeat or a read is due. Where requests are scarce, the driver then
+    /// [hastens](Self::hasten) the other jobs whose commands can share that request.
+    #[must_use]
+    pub fn is_request_due(&self, now: Instant) -> bool {
+        match self.run.as_deref() {
+            Some(Run { phase: Phase::Pausing(_), timer, .. }) => now >= *timer,
+            Some(Run { phase: Phase::Working(_), .. }) => self.session.is_renewal_due(now),
+            Some(_) | None => false,
+        }
+    }
+
+    /// Sends a heartbeat or a read that is due soon. Jobs that have shared one request stay in step.
+    pub fn hasten(&mut self, now: Instant) {
+        match self.run.as_deref_mut() {
+            Some(Run { phase: Phase::Pausing(_), timer, .. })
+                if *timer <= now.saturating_add(PAUSE) =>
+            {
+                *timer = now;
+            }
+            Some(Run { phase: Phase::Working(_), .. }) => self.session.hasten_renewal(now),
+            Some(_) | None => return,
+        }
+        self.session.handle_timeout(now);
     }
 
     /// Handles a node's result of [`QueryKind::Read`]. Returns `true` if the results of the other
@@ -530,7 +556,7 @@ impl<E> Run<E> {
 
     fn read(&mut self, now: Instant, nodes: NodeSet) {
         self.reads += 1;
-        let timeout = self.contest.read_timeout(now);
+        let timeout = self.contest.begin_read(now);
         self.queries.push_back(Query { nodes, timeout, kind: QueryKind::Read(self.reads) });
         self.enter(Phase::Reading(nodes), Instant::MAX);
     }
@@ -538,8 +564,7 @@ impl<E> Run<E> {
     fn attempt(&mut self, session: &mut Session<E>) {
         // The contest tells the owners of keys apart by their nonces, so each attempt has its own.
         let (nonce, proposal) = (derive_nonce(session.nonce(), self.reads), session.proposal());
-        let spent = if self.max_commands == u32::MAX { 0 } else { self.contest.spent_requests() };
-        session.restart(once::claim(self.config), self.max_commands.saturating_sub(spent));
+        session.restart(once::claim(self.config), budget(self.max_commands, &self.contest));
         let _is_idle = session.acquire_on(session.now(), &self.list, nonce, proposal);
         self.enter(Phase::Attempting, Instant::MAX);
     }
@@ -557,6 +582,15 @@ impl<E> Run<E> {
     fn enter(&mut self, phase: Phase<E>, timer: Instant) {
         self.phase = phase;
         self.timer = timer;
+    }
+}
+
+/// Returns the command budget of an attempt: what the contest leaves of `max_commands`.
+const fn budget(max_commands: u32, contest: &Contest) -> u32 {
+    if max_commands == u32::MAX {
+        u32::MAX
+    } else {
+        max_commands.saturating_sub(contest.spent_requests())
     }
 }
 

@@ -306,7 +306,7 @@ pub struct Contest {
     unresponsive: NodeSet,
     /// The node that was polled last. Nodes are polled round-robin.
     watched: usize,
-    /// When the latest read was due to be sent. It was not sent earlier.
+    /// When the latest read was sent.
     look_at: Instant,
     /// The signs of life of the token in each of `keys`. `None` for a key that is not a lock.
     pulses: [Option<Pulse>; MAX_NODES],
@@ -478,9 +478,10 @@ impl Contest {
         self.unresponsive.len() >= self.quorum.majority()
     }
 
-    /// Returns the timeout of a [`Step::Look`] that is sent `now`.
-    #[must_use]
-    pub fn read_timeout(&self, now: Instant) -> Duration {
+    /// Records that a [`Step::Look`] is sent `now`, and returns its timeout.
+    pub fn begin_read(&mut self, now: Instant) -> Duration {
+        self.look_at = now;
+
         let is_ending = self.outage_until.nanos_since(now) <= nanos(ASK_TIMEOUT);
         let is_outage = self.failure == Some(Failure::Outage);
         if is_ending && is_outage { LAST_READ_TIMEOUT } else { ASK_TIMEOUT }
@@ -532,7 +533,7 @@ impl Contest {
         if !self.outdated.is_empty() {
             let nodes = mem::take(&mut self.outdated);
             self.known = self.known.minus(nodes);
-            return self.look(now, 0, nodes);
+            return self.look(0, nodes);
         }
 
         let left = until.nanos_since(now);
@@ -550,7 +551,7 @@ impl Contest {
             && let Some(until_last) = left.checked_sub(LAST_ATTEMPT_NANOS)
             && (1..=delay).contains(&until_last)
         {
-            return self.look(now, until_last, self.quorum.nodes());
+            return self.look(until_last, self.quorum.nodes());
         }
 
         // If `keep` is too short for claims, any token on a majority looks like a winner. After an
@@ -577,7 +578,7 @@ impl Contest {
             | Evidence::Blocked
             | Evidence::Unclear => {
                 let node = self.next_node(evidence);
-                self.look(now, delay, node)
+                self.look(delay, node)
             }
         }
     }
@@ -606,7 +607,7 @@ impl Contest {
         };
 
         self.watch = Some(watch);
-        self.look(now, after_nanos, nodes)
+        self.look(after_nanos, nodes)
     }
 
     /// Returns `true` if the winner has shown a recent sign of life on one of its `nodes`.
@@ -642,8 +643,7 @@ impl Contest {
         node.into_iter().collect()
     }
 
-    fn look(&mut self, now: Instant, after_nanos: u64, nodes: NodeSet) -> Step {
-        self.look_at = now.plus_nanos(after_nanos);
+    fn look(&mut self, after_nanos: u64, nodes: NodeSet) -> Step {
         self.spend(nodes.len());
         if self.failed_claim.is_some() {
             // Also charge one request per node to the budget. While we wait for this read, the

@@ -39,6 +39,14 @@ impl<E> Session<E> {
         *self = Self { lock, now, in_flight, progress, repeats, due, budget, ..Self::new(config) };
     }
 
+    pub(crate) fn is_renewal_due(&self, now: Instant) -> bool {
+        self.lock.renewal_at().is_some_and(|at| now >= at)
+    }
+
+    pub(crate) fn hasten_renewal(&mut self, now: Instant) {
+        self.lock.hasten_renewal(now);
+    }
+
     /// Takes the responses and the nodes that deny access, which a release would overwrite.
     pub(crate) const fn take_explanation(&mut self) -> (Responses<E>, NodeSet) {
         (mem::replace(&mut self.responses, Responses::NEW), self.denied)

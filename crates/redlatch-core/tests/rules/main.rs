@@ -5,6 +5,7 @@ mod acquire;
 mod config;
 mod fence;
 mod hold;
+mod jobs;
 mod late;
 mod lead;
 mod lists;

@@ -39,6 +39,11 @@ impl Core {
         or_negative(job.max_queued().map(|time| time * job.is_waiting().into()))
     }
 
+    /// As `Job::is_request_due`.
+    pub fn is_request_due(&self, lock: usize) -> bool {
+        self.0.lock(lock).is_some_and(|driver| driver.session().is_request_due(self.0.now()))
+    }
+
     /// Handles a node's result of a read, which is `failure` unless that is `undefined`. Returns
     /// `true` if the other results are not needed.
     pub fn sighting(

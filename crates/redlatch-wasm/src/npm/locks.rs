@@ -56,6 +56,8 @@ impl Core {
         let is = |kind: Input| input == kind as u32;
         if is(Input::Wake) {
             return driver.wake();
+        } else if is(Input::Hasten) {
+            return driver.hasten();
         } else if is(Input::Forget) {
             return self.0.close(lock);
         }

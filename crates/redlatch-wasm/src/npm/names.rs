@@ -20,6 +20,8 @@ pub enum Input {
     Budget,
     /// The application releases the lock, or cancels its acquire.
     Release,
+    /// Another job of this invocation sends a request, which this job may share.
+    Hasten,
     /// A job's mark is not to be retried.
     StopMarking,
     /// A majority of the nodes no longer has the lock.

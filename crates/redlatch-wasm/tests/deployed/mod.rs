@@ -392,3 +392,31 @@ fn a_worker_skips_a_living_winner_and_spends_at_most_12_further_requests_on_a_de
         assert!(world.requests.get() <= unwatched + 12, "{}", world.requests.get());
     }
 }
+
+#[test]
+fn jobs_that_begin_apart_share_the_requests_of_their_heartbeats_and_reads() {
+    let keep = 3_600 * SECOND;
+    for (nodes, is_taken, max_requests) in [(3, false, 6), (1, true, 12)] {
+        let world = &World::of(nodes);
+        world.has_pipelines.set(true);
+        let (redlatch, other) = (&client(world, true).0, client(world, true).0);
+        let dead =
+            (0..10).filter(|_| is_taken).map(|run| other.acquire(format!("job@{run}"), keep));
+        let _dead = world.run(join_all(dead));
+
+        let start = world.now();
+        let work = async |_| {
+            world.sleep(23 * SECOND).await;
+            Ok::<_, Error>(())
+        };
+        let results = world.run(join_all((0..10).map(async |run| {
+            world.sleep(run * SECOND / 50).await;
+            redlatch.once("job", run, keep, work).await
+        })));
+
+        assert!(results.iter().all(|it| it.is_err() == is_taken), "{results:?}");
+        let between = start + SECOND / 2..start + 22 * SECOND;
+        let requests = world.pipelines.borrow().iter().filter(|it| between.contains(&it.1)).count();
+        assert!(requests <= max_requests, "{nodes} nodes: {requests} requests");
+    }
+}

@@ -54,6 +54,10 @@ pub(crate) struct World {
     count: Rc<Cell<u64>>,
     congested_until: Rc<Cell<Duration>>,
     pub(crate) requests: Rc<Cell<usize>>,
+    /// Set before a client is built, if commands that are sent together share a request.
+    pub(crate) has_pipelines: Rc<Cell<bool>>,
+    /// The node and the time of each such request.
+    pub(crate) pipelines: Rc<RefCell<BTreeSet<(usize, Duration)>>>,
     /// When a node got a semaphore's number of permits.
     pub(crate) comparisons: Rc<RefCell<Vec<Duration>>>,
 }
@@ -313,6 +317,7 @@ impl Node for Memory {
         let (world, index) = (self.world.clone(), self.index);
         async move {
             world.requests.set(world.requests.get() + 1);
+            world.pipelines.borrow_mut().insert((index, world.now()));
             let delay = if let Fault::Slow(it) = world.faults[index].get() { it } else { LATENCY };
             world.sleep(world.lag.get() + delay).await;
             match world.faults[index].get() {
@@ -335,6 +340,10 @@ impl Node for Memory {
 
     fn is_http(&self) -> bool {
         self.is_http
+    }
+
+    fn shares_requests(&self) -> bool {
+        self.world.has_pipelines.get()
     }
 }
 

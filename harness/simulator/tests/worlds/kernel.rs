@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use redlatch_core::internal::recipes::job::Job;
 use redlatch_core::{
     Command, CommandId, Event, Hints, Instant, NodeId, NodeList, Op, Reply, Session, Token, wire,
 };
@@ -122,6 +123,19 @@ impl<E> Kernel<E> {
         let event = session.poll_event();
         if event.is_none() {
             self.set_timer(number, session.poll_timeout());
+        }
+        event.map(Output::Event)
+    }
+
+    /// As [`poll`](Self::poll), for a session that may be a job's. Its queries are left to poll.
+    pub(crate) fn poll_job<F>(&mut self, number: usize, job: &mut Job<F>) -> Option<Output> {
+        if let Some(command) = job.poll_command() {
+            self.senders.insert(command.op.token().nonce(), number);
+            return Some(Output::Command(command));
+        }
+        let event = job.poll_event();
+        if event.is_none() {
+            self.set_timer(number, job.poll_timeout());
         }
         event.map(Output::Event)
     }

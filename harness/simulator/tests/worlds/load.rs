@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
-use redlatch_core::internal::recipes::once;
 use redlatch_core::{Config, Event, Instant, Renewal, Retry, Ttl};
 use redlatch_node::internal::resp;
 use redlatch_node::{Node, Value, no_listener};
@@ -103,7 +102,11 @@ impl World {
     fn call(&mut self, call: usize) {
         let Call { at, caller, name, is_shared } = self.calls[call];
         let leaves_at = match caller {
-            Caller::Patient | Caller::Hurried | Caller::NotWaiting | Caller::ShortJob => None,
+            Caller::Patient
+            | Caller::Hurried
+            | Caller::NotWaiting
+            | Caller::ShortJob
+            | Caller::BriefJob => None,
             Caller::Impatient => Some(at + self.deadline),
             Caller::Holder | Caller::LongJob => Some(self.end),
         };
@@ -113,14 +116,17 @@ impl World {
         let config = config.expect("legal").with_renewal(Renewal::up_to(Duration::MAX));
         let node_timeout = self.node_timeout.unwrap_or(config.node_timeout());
         let config = config.with_node_timeout(node_timeout).expect("legal");
-        let config =
-            if caller.is_job() { once::winner(config, caller.ttl(), false) } else { config };
 
         let name = format!("order:{name}");
         let random = [(); 16].map(|()| self.kernel.dice.next() as u8);
         let wall = Duration::from_millis(EPOCH_MS) + at;
         let config = if is_shared { config.shared() } else { config }.with_retry(retry);
-        let lock = self.endpoint.acquire(self.kernel.instant(), &name, config, random, wall);
+        let now = self.kernel.instant();
+        let lock = if caller.is_job() {
+            self.endpoint.compete(now, &name, config, caller.ttl(), random, wall)
+        } else {
+            self.endpoint.acquire(now, &name, config, random, wall)
+        };
 
         let lock = lock.expect("a valid name");
         self.running.insert(lock, call);
@@ -135,6 +141,7 @@ impl World {
             self.outcomes[call].decided_at = self.now();
         }
         self.outcomes[call].is_ok = is_ok;
+        self.endpoint.finish(lock);
         self.endpoint.release(self.kernel.instant(), lock);
     }
 

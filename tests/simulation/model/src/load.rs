@@ -2,6 +2,8 @@
 
 #[path = "../../load_map/delays.rs"]
 mod delays;
+#[path = "../../load_map/late_jobs.rs"]
+mod late_jobs;
 #[path = "../../load_map/map.rs"]
 mod map;
 #[path = "../../load_map/network.rs"]

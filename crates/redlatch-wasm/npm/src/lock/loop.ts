@@ -47,6 +47,7 @@ export class LockLoop implements Output {
         // has passed it to `receive`, which stored it in `sender.args`.
         if (lock < 0) throwIfProblem(-lock, sender.args[0]);
         sender.lock = lock;
+        this.#job?.batch?.add(this.hold);
         context.restarts?.addLock();
     }
 
@@ -118,7 +119,13 @@ export class LockLoop implements Output {
         const { context, lifetime, sender } = this.hold;
         clearTimeout(lifetime.timer);
 
-        const wake = (): void => this.hold.wake();
+        const wake = (): void => {
+            const batch = this.#job?.batch;
+            if (batch && sender.lock !== undefined && context.core.is_request_due(sender.lock)) {
+                for (const job of batch) job.sender.input(Input.Hasten);
+            }
+            this.hold.wake();
+        };
         lifetime.timer = context.platform.wakeAfter(ms, () => {
             if (!this.acquisition || sender.lock === undefined) return wake();
             this.acquisition.attempts.pace(wake, context.core.max_queued(sender.lock));
@@ -153,6 +160,7 @@ export class LockLoop implements Output {
             hold.sender.input(Input.Forget);
         }
 
+        this.#job?.batch?.delete(hold);
         hold.dropState();
         unwatchTimer(hold);
         hold.lifetime.settle();

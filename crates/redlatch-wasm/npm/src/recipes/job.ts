@@ -1,7 +1,14 @@
 // The part of a job that the lock's loop lacks: its reads and its marks, and the errors for its
 // verdicts. The core's `Job` decides when each of them is due.
 import { ignore } from "../base/abort.js";
-import { ASK_TIMEOUT, OBSTACLES, OVERLOADED, RUNS_AGAIN_IN, Verdict } from "../base/constants.js";
+import {
+    ASK_TIMEOUT,
+    Link,
+    OBSTACLES,
+    OVERLOADED,
+    RUNS_AGAIN_IN,
+    Verdict,
+} from "../base/constants.js";
 import {
     AcquireError,
     BlockedError,
@@ -11,12 +18,13 @@ import {
     quoted,
 } from "../base/error.js";
 import { nodeError } from "../base/node-error.js";
-import { endOfTick } from "../base/runtime.js";
+import { PerInvocation, endOfTick } from "../base/runtime.js";
 import { encode } from "../base/text.js";
 import { withOutput } from "../base/wasm.js";
 import type { Job } from "../lock/call.js";
 import type { Hold } from "../lock/hold.js";
 import { Query } from "../peers/query.js";
+import type { Context } from "../quorum/context.js";
 import { type Sighting, inspectNodes, keyOf } from "../quorum/inspect.js";
 import { keyIn } from "./shared.js";
 
@@ -30,8 +38,35 @@ export class Skipped extends AcquireError {
     }
 }
 
-/** @internal */
-export const JOB: Job = { read, mark, errorOf };
+/** The jobs of one invocation of a Worker. */
+class Batch {
+    readonly locks = new Set<Hold>();
+    /** The calls that have begun, and whose work has not. They may have no lock yet. */
+    starting = 0;
+
+    get isIdle(): boolean {
+        return this.starting === 0 && this.locks.size === 0;
+    }
+}
+
+let batches: WeakMap<Context, PerInvocation<Batch>> | undefined;
+
+/** Runs `acquire` for a job of the running invocation. @internal */
+export async function asJob<T>(context: Context, acquire: (job: Job) => Promise<T>): Promise<T> {
+    let batch: Batch | undefined;
+    if (context.isMetered && context.link === Link.Pipelines) {
+        batches ??= new WeakMap();
+        if (!batches.has(context)) batches.set(context, new PerInvocation(() => new Batch()));
+        batch = batches.get(context)?.current;
+    }
+
+    if (batch) batch.starting += 1;
+    try {
+        return await acquire({ batch: batch?.locks, read, mark, errorOf });
+    } finally {
+        if (batch) batch.starting -= 1;
+    }
+}
 
 async function read(hold: Hold, number: number, mask: number, timeout: number): Promise<void> {
     const { context, sender } = hold;

@@ -16,12 +16,12 @@ import type { JobOptions, LockOptions } from "../base/options.js";
 import { withOutput } from "../base/wasm.js";
 import { Client } from "../client/client.js";
 import { type Work, awaitLastStep, runWork, workOf } from "../client/work.js";
-import type { Extras } from "../lock/call.js";
+import type { Extras, Job, Run } from "../lock/call.js";
 import type { Lock } from "../lock/lock.js";
 import type { Context } from "../quorum/context.js";
 import { type Sighting, inspectNodes, keyOf } from "../quorum/inspect.js";
 import { noQuorum } from "../quorum/votes.js";
-import { JOB, Skipped, markAfterRelease } from "./job.js";
+import { Skipped, asJob, markAfterRelease } from "./job.js";
 import { extraRequests, keyIn, refuseShared, withCore } from "./shared.js";
 
 /**
@@ -114,13 +114,14 @@ async function runJob<T>(
 
     const ttl = ttlOf(context, keep, recoverAfter);
     const maxWait = options.maxAttempts === 1 ? 0 : given.wait;
-    const extras = extrasOf(context, keep, maxWait, needsLife, options);
+    const acquire = (job: Job): Promise<Lock> => {
+        const extras = extrasOf(context, { job, keep, wait: maxWait, needsLife }, options);
+        return redlatch.acquireLock(name, ttl, options, extras).catch(inTermsOf(name));
+    };
 
     let lock: Lock;
     try {
-        lock = await traced(
-            redlatch.acquireLock(name, ttl, options, extras).catch(inTermsOf(name)),
-        );
+        lock = await traced(asJob(context, acquire));
     } catch (error) {
         if (error instanceof Skipped) return { state: error.state };
         throw error;
@@ -144,9 +145,7 @@ async function runJob<T>(
 
 function extrasOf(
     context: Context,
-    keep: number,
-    wait: number | undefined,
-    needsLife: boolean,
+    { job, keep, wait, needsLife }: Omit<Run, "extraRequests" | "since">,
     options: LockOptions,
 ): Extras {
     const { core, clock, platform } = context;
@@ -158,7 +157,7 @@ function extrasOf(
         beginBy: since + core.begin_within(keep, wait ?? unset),
         maxOutage: core.outage_wait(keep, wait ?? unset),
         run: {
-            job: JOB,
+            job,
             keep,
             wait,
             needsLife: needsLife && !platform.trustsWinners,

@@ -1,10 +1,12 @@
 //! Runs a job once, although many replicas of a program start it.
 
+use std::cell::RefCell;
 use std::fmt;
+use std::rc::Rc;
 
 use redlatch_core::NodeId;
 use redlatch_core::internal::inspection::Sighting;
-use redlatch_core::internal::load::Lane;
+use redlatch_core::internal::load::{Lane, Link};
 use redlatch_core::internal::recipes::once::{Contest, Terms};
 use redlatch_core::internal::settings::ASK_TIMEOUT;
 use redlatch_types::{Error, Options, Outcome, Resources, Votes};
@@ -177,7 +179,8 @@ impl Redlatch {
         keep: &Options,
         needs_life: bool,
     ) -> Result<Guard, Error> {
-        let Inner { defaults, dialect, is_http, is_metered, .. } = &*self.inner;
+        let Inner { defaults, dialect, is_http, is_metered, link, batch, runtime, .. } =
+            &*self.inner;
         let terms = keep.to_terms(needs_life);
         let extra =
             self.inner.extra_requests(terms.wait.unwrap_or(Options::WAIT), &self.options(keep));
@@ -190,7 +193,11 @@ impl Redlatch {
         let options = keep.clone().for_run(defaults, *dialect, terms)?;
 
         let since = self.inner.now();
-        let prepare = |driver: &Driver<Host>| {
+        let prepare = |driver: &Rc<Driver<Host>>| {
+            if *is_metered && *link == Link::Pipelines {
+                let batch = batch.current(|| (runtime.mark_invocation(), RefCell::default()));
+                driver.host.batch.get_or_init(|| batch).borrow_mut().push(Rc::downgrade(driver));
+            }
             driver.host.send_query.get_or_init(|| queries::send);
             driver.session().compete(since, terms);
         };

@@ -97,7 +97,7 @@ fn a_race_on_three_nodes_rarely_takes_more_than_forty_requests() {
     };
     for (fault, max_percent) in [(None, 1), (Some(Fault::Down), 5), (Some(Fault::Hang), 5)] {
         assert!(percent_beyond(fault, None) <= max_percent);
-        assert!(percent_beyond(fault, Some(Bug::ReadsAllNodes)) > max_percent);
+        assert!(percent_beyond(fault, Some(Bug::NeverPauses)) > max_percent);
     }
 }
 

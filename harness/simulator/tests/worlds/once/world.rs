@@ -7,7 +7,7 @@ use std::time::Duration;
 use redlatch_core::internal::inspection::Sighting;
 use redlatch_core::internal::recipes::job::{Job, Query, QueryKind};
 use redlatch_core::internal::recipes::once::{self, Terms, Verdict};
-use redlatch_core::internal::settings::MAX_REQUESTS;
+use redlatch_core::internal::settings::{ASK_TIMEOUT, MAX_REQUESTS};
 use redlatch_core::wire::{Answer, Dialect, Form, Keys, Wire};
 use redlatch_core::{
     Cause, Command, CommandId, Config, Event, Instant, NodeId, NodeList, Op, Quorum, Released,
@@ -98,8 +98,8 @@ pub(crate) enum Bug {
     OneNodeIsEvidence,
     /// The winner releases its lock when it is done.
     ForgetsRun,
-    /// A replica reads all nodes where one would do.
-    ReadsAllNodes,
+    /// A replica repeats each read that does not end its call, without a pause.
+    NeverPauses,
     /// The winner sends its mark only once.
     MarksOnce,
     /// A replica that cannot extend its claim fails (`FailsWithClaim`), or mistakes its own keys
@@ -359,13 +359,12 @@ impl World {
     }
 
     fn send_query(&mut self, replica: usize, Query { nodes, timeout, kind }: Query) {
-        let reads_all = matches!(kind, QueryKind::Read(_)) && self.has_bug(Bug::ReadsAllNodes);
         let is_withheld =
             matches!(kind, QueryKind::Mark { op: Op::Mark { is_fill: true, .. }, .. })
                 && self.has_bug(Bug::FillsAfterMajority)
                 && self.replicas[replica].marks < self.quorum.majority();
 
-        for node in if reads_all { self.quorum.nodes() } else { nodes } {
+        for node in nodes {
             let part = (self.kernel.dice.next(), node, kind);
             self.queries.insert(part.0);
             self.kernel.after(nanos(timeout), replica, Own::Result(part, None));
@@ -391,6 +390,13 @@ impl World {
                 job.handle_sighting(now, &list, (read, node), seen.ok_or(()));
             }
         });
+
+        let Replica { job, requests, is_working, .. } = &self.replicas[replica];
+        let goes_on = !job.is_quiet() && !is_working && *requests <= MAX_REQUESTS.into();
+        if goes_on && self.has_bug(Bug::NeverPauses) {
+            let (nodes, kind) = ([node].into_iter().collect(), QueryKind::Read(read));
+            self.send_query(replica, Query { nodes, timeout: ASK_TIMEOUT, kind });
+        }
     }
 
     fn take_mark(&mut self, replica: usize, node: NodeId, op: Op, value: Option<Value>) {

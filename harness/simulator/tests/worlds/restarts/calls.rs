@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use redlatch_core::internal::inspection::Sighting;
 use redlatch_core::internal::load::Link;
-use redlatch_core::internal::recipes::mark::{MarkRound, Marking};
-use redlatch_core::internal::recipes::once::{self, Contest};
+use redlatch_core::internal::recipes::job::Job;
+use redlatch_core::internal::recipes::once::{Terms, Verdict};
 use redlatch_core::internal::recipes::revoke::{RevocationEnd, Survey};
 use redlatch_core::internal::recipes::{Failure, semaphore};
 use redlatch_core::{
@@ -22,7 +22,7 @@ use redlatch_node::internal::is_reservation;
 use redlatch_simulator::internal::Dice;
 
 use super::plan::{Bug, Call, Kind, NAME, Plan, SECOND};
-use super::world::{Lock, Own, World, encode, wire};
+use super::world::{Lock, Own, World, encode, is_accepted, look};
 use crate::kernel::{MS, lend};
 
 const KEEP: Duration = Duration::from_hours(1);
@@ -161,78 +161,21 @@ impl Caller<'_, '_> {
     }
 
     async fn job(&mut self) -> End {
-        let (quorum, config) =
-            (self.world.borrow().quorum, once::winner(self.config(), KEEP, false));
         let wait = Some(self.call.retry.wait()).filter(|wait| !wait.is_zero());
-        let mut contest = Contest::new(self.instant(), quorum, KEEP, wait, false);
-        loop {
-            match contest.next(self.instant(), self.dice.next() as u8) {
-                once::Step::Attempt { after } => {
-                    self.sleep(after).await;
-                    match self.win(&mut contest, config).await {
-                        Ok(lock) => return self.work_and_mark(lock).await,
-                        Err(failure) => contest.handle_failure(self.instant(), failure),
-                    }
-                }
-                once::Step::Look { after, nodes } => {
-                    self.sleep(after).await;
-                    for (node, sighting) in self.look(nodes).await {
-                        sighting.map(|it| contest.handle_sighting(self.instant(), node, &it));
-                    }
-                }
-                once::Step::Done => return End::SkippedAsDone,
-                once::Step::Running => return End::SkippedAsRunning,
-                once::Step::Blocked(_) | once::Step::Fail => return End::GaveUp,
-            }
+        let mut job = Job::from(Session::new(self.config()));
+        job.compete(self.instant(), Terms { keep: KEEP, wait, ..Terms::default() });
+        let lock = match self.start(NAME, job).await {
+            Ok(lock) => lock,
+            Err(end @ (End::SkippedAsDone | End::SkippedAsRunning)) => return end,
+            Err(_) => return End::GaveUp,
+        };
+
+        let end = self.work(lock).await;
+        if end == End::Finished {
+            self.world.borrow_mut().locks[lock].session.finish(KEEP, false);
         }
-    }
-
-    /// Claims the job, and extends the claim to the winner's ttl.
-    async fn win(&mut self, contest: &mut Contest, config: Config) -> Result<usize, Failure> {
-        let claim = self.acquire(NAME, once::claim(config)).await.map_err(failure)?;
-        let lease = self.hand_over(claim).expect("it was just granted");
-
-        let session = Session::adopt(config, self.instant(), &lease);
-        let lock = self.world.borrow_mut().add(self.call.client, NAME, session);
-        self.world.borrow_mut().input(lock, |session, _, now| _ = session.extend(now));
-        if let Event::Extended(_) = self.until(|world| world.locks[lock].event).await {
-            let locks = &mut self.world.borrow_mut().locks;
-            locks[lock].is_warned = locks[claim].is_warned;
-            return Ok(lock);
-        }
-
-        contest.handle_failed_extension(lease.token);
         self.release(lock);
-        Err(Failure::Outage)
-    }
-
-    async fn work_and_mark(&mut self, lock: usize) -> End {
-        if self.work(lock).await == End::Lost {
-            self.release(lock);
-            return End::Lost;
-        }
-        let (finished_at, quorum) = (self.instant(), self.world.borrow().quorum);
-        let on_probation = self.world.borrow().locks[lock].session.on_probation();
-        let Some(lease) = self.hand_over(lock) else { return End::Lost };
-
-        let validity = lease.valid_until.saturating_duration_since(finished_at);
-        let mut marking = Marking { on_probation, ..Marking::new(quorum, KEEP, validity, false) };
-        let elapsed = || self.instant().saturating_duration_since(finished_at);
-        while let Ok(round) = marking.next(elapsed(), false) {
-            self.mark(&mut marking, round, lease.token).await;
-            let fills = marking.take_fills(elapsed(), true);
-            self.mark(&mut marking, fills, lease.token).await;
-        }
-        End::Finished
-    }
-
-    async fn mark(&self, marking: &mut Marking, round: MarkRound, token: Token) {
-        self.sleep(round.after).await;
-        for (node, is_stored) in self.run_op(round.nodes, round.op(token)).await {
-            if let Some(is_stored) = is_stored {
-                marking.handle_answer(node, is_stored);
-            }
-        }
+        self.until(|world| world.locks[lock].session.is_quiet().then_some(end)).await
     }
 
     async fn revoke(&mut self) -> End {
@@ -266,8 +209,12 @@ impl Caller<'_, '_> {
     // What all recipes share.
 
     async fn acquire(&mut self, name: &str, config: Config) -> Result<usize, End> {
+        self.start(name, Session::new(config).into()).await
+    }
+
+    async fn start(&mut self, name: &str, job: Job<&'static str>) -> Result<usize, End> {
         let (client, nonce, plan) = (self.call.client, self.nonce(), self.world.borrow().plan);
-        let lock = self.world.borrow_mut().acquire(client, name, Session::new(config), nonce, true);
+        let lock = self.world.borrow_mut().acquire(client, name, job, nonce, true);
 
         if plan.bug == Some(Bug::FailsInGrace) {
             self.sleep(Duration::from_millis(100)).await;
@@ -279,6 +226,13 @@ impl Caller<'_, '_> {
         }
 
         self.until(|world| match world.locks[lock].event? {
+            Event::Failed { .. } if let Some(verdict) = world.locks[lock].session.verdict() => {
+                Some(Err(match verdict {
+                    Verdict::Done => End::SkippedAsDone,
+                    Verdict::Running => End::SkippedAsRunning,
+                    Verdict::Blocked(_) | Verdict::Overloaded => End::GaveUp,
+                }))
+            }
             Event::Failed { .. } if world.locks[lock].session.veto().is_some() => {
                 Some(Err(End::Vetoed))
             }
@@ -347,24 +301,16 @@ impl Caller<'_, '_> {
         self.world.borrow_mut().input(lock, |session, _, now| _ = session.release(now));
     }
 
-    fn hand_over(&self, lock: usize) -> Option<Lease> {
-        let now = self.instant();
-        self.world.borrow_mut().locks[lock].session.hand_over(now)
-    }
-
     async fn look(&self, nodes: NodeSet) -> Vec<(NodeId, Option<Sighting>)> {
-        let mut buffer = [0; 256];
-        let args = wire(NAME).encode_look(false, &mut buffer).expect("a command");
-        let replies = self.query(nodes, args.as_slice().iter().map(|it| it.to_vec()).collect());
         let read = |value: Option<Value>| lend(&value?, Sighting::of);
-        replies.await.into_iter().map(|(node, value)| (node, read(value))).collect()
+        let replies = self.query(nodes, look(NAME)).await;
+        replies.into_iter().map(|(node, value)| (node, read(value))).collect()
     }
 
     /// Returns whether each node has accepted `op`, or `None` for a node that has failed.
     async fn run_op(&self, nodes: NodeSet, op: Op) -> Vec<(NodeId, Option<bool>)> {
         let replies = self.query(nodes, encode(NAME, &op)).await;
-        let is_accepted = |value| value == Value::ints([1]) || value == Value::Status("OK");
-        replies.into_iter().map(|(node, value)| (node, value.map(is_accepted))).collect()
+        replies.into_iter().map(|(node, value)| (node, value.as_ref().map(is_accepted))).collect()
     }
 
     /// Sends a command to `nodes`, and waits up to a second for their replies.

@@ -2,9 +2,11 @@
 //!
 //! `blips`, `reboots` and `semaphore` run on this rig too.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use redlatch_core::internal::inspection::Sighting;
+use redlatch_core::internal::recipes::job::{Job, Query, QueryKind};
 use redlatch_core::internal::restarts::Reconnects;
 use redlatch_core::internal::wire::MARKER;
 use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, Wire};
@@ -38,6 +40,8 @@ pub(crate) struct World<'a> {
     pub(crate) servers: Vec<Server>,
     /// The commands of locks that the nodes have run, in order.
     pub(crate) executed: Vec<Executed>,
+    /// The lock, the node and the kind of each pending query of a job.
+    of_jobs: BTreeMap<usize, (usize, NodeId, QueryKind)>,
     snapshots: Vec<Node>,
     connections: usize,
     starts: u64,
@@ -47,7 +51,7 @@ pub(crate) struct World<'a> {
 pub(crate) struct Lock {
     pub(crate) client: usize,
     pub(crate) name: String,
-    pub(crate) session: Session,
+    pub(crate) session: Job<&'static str>,
     /// The session's commands, and when it has handed each out.
     pub(crate) commands: Vec<(u64, Command)>,
     pub(crate) token: Option<Token>,
@@ -86,6 +90,8 @@ pub(crate) enum Own {
         reply: Option<(Sender, Value)>,
     },
     Reconnect(usize),
+    /// The query with this index times out.
+    TimeOut(usize),
     Save(usize),
     Crash(usize),
     Start(usize),
@@ -185,6 +191,7 @@ impl<'a> World<'a> {
             servers: (0..plan.nodes).map(server).collect(),
             snapshots: vec![Node::new(1); plan.crashes.len()],
             executed: Vec::new(),
+            of_jobs: BTreeMap::new(),
             connections: 0,
             starts: 0,
         }
@@ -196,7 +203,10 @@ impl<'a> World<'a> {
         let event = match due {
             Due::Own(event) => event,
             Due::Input(input) => {
-                self.input(number, |session, list, now| input.apply(session, list, now));
+                self.input(number, |job, list, now| match input {
+                    Input::Timeout => job.handle_timeout(now),
+                    Input::Answer(..) | Input::Notification(_) => input.apply(job, list, now),
+                });
                 return Some(self.locks[number].client);
             }
             Due::Command(_) => unreachable!("commands travel as requests"),
@@ -204,6 +214,7 @@ impl<'a> World<'a> {
 
         match event {
             Own::Wake => {}
+            Own::TimeOut(query) => self.end_query(query, None),
             Own::Request(request) => self.serve(number, &request),
             Own::Reply { node, connection, reply } => self.receive(number, node, connection, reply),
             Own::Reconnect(node) if self.is_watched(number, node) => self.connect(number, node),
@@ -354,11 +365,16 @@ impl<'a> World<'a> {
 
     // The driver.
 
-    pub(crate) fn add(&mut self, client: usize, name: &str, session: Session) -> usize {
+    pub(crate) fn add(
+        &mut self,
+        client: usize,
+        name: &str,
+        session: impl Into<Job<&'static str>>,
+    ) -> usize {
         self.locks.push(Lock {
             client,
             name: name.to_owned(),
-            session,
+            session: session.into(),
             commands: Vec::new(),
             token: None,
             granted: None,
@@ -377,7 +393,7 @@ impl<'a> World<'a> {
         &mut self,
         client: usize,
         name: &str,
-        session: Session,
+        session: impl Into<Job<&'static str>>,
         nonce: Nonce,
         is_fenced: bool,
     ) -> usize {
@@ -387,7 +403,8 @@ impl<'a> World<'a> {
         self.input(lock, |session, list, now| {
             session.acquire_on(now, list, nonce, proposal).expect("it is idle");
             if listens {
-                session.handle_listening(now, session.config().quorum().nodes());
+                let nodes = session.config().quorum().nodes();
+                session.handle_listening(now, nodes);
             }
         });
         lock
@@ -396,12 +413,12 @@ impl<'a> World<'a> {
     pub(crate) fn input(
         &mut self,
         index: usize,
-        input: impl FnOnce(&mut Session, &mut NodeList, Instant),
+        input: impl FnOnce(&mut Job<&'static str>, &mut NodeList, Instant),
     ) {
         let Lock { client, ref mut session, .. } = self.locks[index];
         input(session, &mut self.drivers[client].list, self.kernel.instant());
 
-        while let Some(output) = self.kernel.poll(index, &mut self.locks[index].session) {
+        while let Some(output) = self.kernel.poll_job(index, &mut self.locks[index].session) {
             let lock = &mut self.locks[index];
             match output {
                 Output::Command(command) => {
@@ -428,6 +445,33 @@ impl<'a> World<'a> {
                 }
             }
         }
+
+        while let Some(Query { nodes, timeout, kind }) = self.locks[index].session.poll_query() {
+            let name = self.locks[index].name.clone();
+            let args = if let QueryKind::Mark { op, .. } = kind {
+                encode(&name, &op)
+            } else {
+                look(&name)
+            };
+            for node in nodes {
+                let query = self.query(client, node.index(), args.clone());
+                self.of_jobs.insert(query, (index, node, kind));
+                self.kernel.after(timeout.as_nanos() as u64, client, Own::TimeOut(query));
+            }
+        }
+    }
+
+    /// Passes the result of a query to its job, if it is a job's, and has had no result yet.
+    fn end_query(&mut self, query: usize, value: Option<&Value>) {
+        let Some((lock, node, kind)) = self.of_jobs.remove(&query) else { return };
+        let value = value.ok_or("unavailable");
+        self.input(lock, |job, list, now| match kind {
+            QueryKind::Read(read) => {
+                let seen = value.map(|value| lend(value, Sighting::of).expect("a key"));
+                job.handle_sighting(now, list, (read, node), seen);
+            }
+            QueryKind::Mark { .. } => job.handle_mark(now, node, value.map(is_accepted)),
+        });
     }
 
     /// Sends a command that belongs to no session, and returns its index in `queries`.
@@ -531,7 +575,10 @@ impl<'a> World<'a> {
                 }
             }
             (Sender::Info, _) => {}
-            (Sender::Query(query), value) => self.queries[query] = Some(value),
+            (Sender::Query(query), value) => {
+                self.end_query(query, value.as_ref());
+                self.queries[query] = Some(value);
+            }
             (Sender::Lock(lock, command), Some(value)) => self.answer(lock, command, &value),
             (Sender::Lock(lock, command), None) => self.input(lock, |session, _, now| {
                 if is_transient {
@@ -625,6 +672,17 @@ fn id(node: usize) -> NodeId {
 
 pub(crate) fn encode(name: &str, op: &Op) -> Vec<Vec<u8>> {
     encode_in(Dialect::SCRIPTS, name, op)
+}
+
+/// Returns the command that reads the key `name`.
+pub(crate) fn look(name: &str) -> Vec<Vec<u8>> {
+    let mut buffer = [0; 256];
+    let args = wire(name).encode_look(false, &mut buffer).expect("a command");
+    args.as_slice().iter().map(|arg| arg.to_vec()).collect()
+}
+
+pub(crate) fn is_accepted(value: &Value) -> bool {
+    *value == Value::ints([1]) || *value == Value::Status("OK")
 }
 
 fn encode_in(dialect: Dialect, name: &str, op: &Op) -> Vec<Vec<u8>> {
