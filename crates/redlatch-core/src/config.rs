@@ -6,7 +6,6 @@ use core::time::Duration;
 use crate::lease::{Drift, Ttl};
 use crate::quorum::Quorum;
 use crate::renewal::{Heartbeats, Renewal};
-use crate::restarts::GRACE;
 use crate::retry::Retry;
 use crate::time::nanos;
 
@@ -215,12 +214,6 @@ impl Config {
 
     pub(crate) const fn max_postponement_nanos(&self) -> u64 {
         self.max_postponement_ms as u64 * 1_000_000
-    }
-
-    /// Returns the lock's grace after a restart (R23). It leaves half of the longest postponement
-    /// for the client's queue, in which all postponed attempts are due together.
-    pub(crate) fn grace_nanos(&self) -> u64 {
-        nanos(GRACE).min(self.max_postponement_nanos() / 2)
     }
 
     pub(crate) const fn reporting_long_hold(self) -> Self {

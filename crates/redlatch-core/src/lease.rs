@@ -6,8 +6,13 @@ use core::time::Duration;
 
 use crate::names;
 use crate::quorum::{MAX_NODES, Quorum};
-use crate::settings::{DRIFT_PPM, MIN_MARGIN};
 use crate::time::{Instant, nanos};
+
+/// The default [`Drift`], in parts per million of the ttl.
+pub const DRIFT_PPM: u32 = 10_000;
+/// The fixed part of each drift margin: one tick of a node's clock (Redis expires by whole
+/// milliseconds) plus one tick of the holder's timer.
+pub const MIN_MARGIN: Duration = Duration::from_millis(2);
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 

@@ -33,6 +33,12 @@ pub const VETO_TEXT: &str = "may have lost the holder's key in a restart, and an
 /// What an operator can do about a [`Veto`].
 pub const VETO_ADVICE: &str = "if no client holds it, `redlatch revoke --now` frees it";
 
+/// Returns a lock's grace. It leaves half of the longest postponement for the client's queue, in
+/// which all postponed attempts are due together.
+pub(crate) fn grace_nanos(config: &Config) -> u64 {
+    nanos(GRACE).min(config.max_postponement_nanos() / 2)
+}
+
 /// What a server's `INFO` tells about its latest start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ServerStart {
@@ -383,7 +389,7 @@ impl Restarts {
             if node == voter && server.grace_ends == Instant::MAX {
                 server.grace_ends = now.saturating_add(GRACE);
             }
-            let grace_ends = server.grace_ends.minus_nanos(nanos(GRACE) - config.grace_nanos());
+            let grace_ends = server.grace_ends.minus_nanos(nanos(GRACE) - grace_nanos(config));
             if sent < grace_ends && server.grace_ends < Instant::MAX {
                 doubt.in_grace.insert(node);
                 doubt.grace_ends = doubt.grace_ends.max(grace_ends);

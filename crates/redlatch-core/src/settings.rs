@@ -4,14 +4,9 @@ use core::time::Duration;
 
 use crate::config::Config;
 use crate::lease::Ttl;
+pub use crate::lease::{DRIFT_PPM, MIN_MARGIN};
 use crate::renewal::Renewal;
 use crate::wire::{Compare, Dialect};
-
-/// The default [`Drift`](crate::Drift), in parts per million of the ttl.
-pub const DRIFT_PPM: u32 = 10_000;
-/// The fixed part of each drift margin: one tick of a node's clock (Redis expires by whole
-/// milliseconds) plus one tick of the holder's timer.
-pub const MIN_MARGIN: Duration = Duration::from_millis(2);
 
 /// How long an acquire waits for a lock that another client holds.
 pub const WAIT: Duration = Duration::from_secs(10);

@@ -5,6 +5,7 @@
 
 mod excerpt;
 mod reporter;
+mod results;
 mod summary;
 
 use std::borrow::Cow;

@@ -5,6 +5,7 @@ use super::{Session, Stage};
 use crate::event::{Cause, Loss};
 use crate::node_list::NodeList;
 use crate::quorum::NodeSet;
+use crate::restarts::grace_nanos;
 use crate::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -41,7 +42,7 @@ impl<E> Session<E> {
         self.stage = Stage::Lost(loss);
         if self.lock.is_lost_by_restart() {
             // A rival's grace may have begun while the holder reconnected and renewed.
-            self.after_restart.stop_by = self.now.plus_nanos(self.config().grace_nanos() / 6 * 5);
+            self.after_restart.stop_by = self.now.plus_nanos(grace_nanos(self.config()) / 6 * 5);
         }
     }
 

@@ -11,7 +11,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use super::excerpt::{end_of, gist, without_passwords};
-use super::reporter::{Results, verdict_label};
+use super::results::{Results, verdict_label};
 use super::{END_OF_OUTPUT, FinishedRun, LeftOut};
 use crate::cli::findings::Findings;
 use crate::cli::{Error, Verdict};

@@ -21,8 +21,9 @@ import { nodeError } from "../base/node-error.js";
 import { PerInvocation, endOfTick } from "../base/runtime.js";
 import { encode } from "../base/text.js";
 import { withOutput } from "../base/wasm.js";
-import type { Job } from "../lock/call.js";
+import type { Job, JobLock } from "../lock/call.js";
 import type { Hold } from "../lock/hold.js";
+import type { Peer } from "../peers/peer.js";
 import { Query } from "../peers/query.js";
 import type { Context } from "../quorum/context.js";
 import { type Sighting, inspectNodes, keyOf } from "../quorum/inspect.js";
@@ -40,7 +41,7 @@ export class Skipped extends AcquireError {
 
 /** The jobs of one invocation of a Worker. */
 class Batch {
-    readonly locks = new Set<Hold>();
+    readonly locks = new Set<JobLock>();
     /** The calls that have begun, and whose work has not. They may have no lock yet. */
     starting = 0;
 
@@ -68,8 +69,8 @@ export async function asJob<T>(context: Context, acquire: (job: Job) => Promise<
     }
 }
 
-async function read(hold: Hold, number: number, mask: number, timeout: number): Promise<void> {
-    const { context, sender } = hold;
+async function read(lock: JobLock, number: number, mask: number, timeout: number): Promise<void> {
+    const { context, sender, label } = lock;
     // Let a failed attempt's releases go out first. If they shared a request with the read, even a
     // single job would need the proxy's `/pipeline` path.
     if (context.isHttp && sender.round) await endOfTick();
@@ -79,14 +80,15 @@ async function read(hold: Hold, number: number, mask: number, timeout: number): 
         if (sender.lock === undefined) return true;
 
         const key = keyIn(replies[index]);
-        const node = context.nodes.findIndex((node) => node === nodes[index]);
+        const node = context.nodes.indexOf(nodes[index] as Peer);
         const error = key ? undefined : replies[index]?.error;
         return context.core.sighting(sender.lock, number, node, ...keyOf(key ?? {}), error);
     };
-    await inspectNodes(context, hold.label, timeout, isEnough, { nodes });
+    await inspectNodes(context, label, timeout, isEnough, { nodes });
 }
 
-function mark({ context, sender }: Hold, mask: number, timeout: number, isUrgent: boolean): void {
+function mark(lock: JobLock, mask: number, timeout: number, isUrgent: boolean): void {
+    const { context, sender } = lock;
     const query = new Query(context, timeout);
     for (const [index, node] of context.nodes.entries()) {
         if (!((mask >> index) & 1)) continue;
@@ -106,13 +108,13 @@ function isStored(reply: unknown): boolean {
     return reply !== null && `${reply}` !== "0";
 }
 
-function errorOf(hold: Hold, votes: readonly Vote[], time: number): AcquireError | undefined {
-    const verdict = hold.context.core.verdict(hold.sender.lock as number);
+function errorOf(lock: JobLock, votes: readonly Vote[], time: number): AcquireError | undefined {
+    const verdict = lock.context.core.verdict(lock.sender.lock as number);
     if (verdict === Verdict.None) return undefined;
     if (verdict === Verdict.Done) return new Skipped("done", votes);
     if (verdict === Verdict.Running) return new Skipped("running", votes);
 
-    const notRun = `job ${quoted(hold.label)} was not run: `;
+    const notRun = `job ${quoted(lock.label)} was not run: `;
     if (verdict === Verdict.Overloaded) return new OverloadedError(notRun + OVERLOADED);
 
     const message = notRun + OBSTACLES[verdict - Verdict.Blocked];
