@@ -22,6 +22,11 @@ const MAJORITY = [0, 1];
 // Steps. Those without nodes concern all three.
 const key = (content, nodes, ttl) => (scene) => scene.set(content, nodes, ttl);
 const down = (...nodes) => (scene) => scene.cut(nodes);
+/** Like `down`, but also closes the open connections. */
+const crashed = (...nodes) => (scene) => {
+    for (const node of nodes) scene.interrupt(node, Infinity);
+    scene.cut(nodes);
+};
 const interrupted = (node) => (scene) => scene.interrupt(node, 3);
 const hung = (node) => (scene) => scene.silence(node);
 const user = (rights) => (scene) => scene.logIn(rights);
@@ -106,6 +111,7 @@ const beforeExtension = (step) => (scene) => {
 const times = (count, value) => Array(count).fill(value);
 const all = (content) => times(3, content);
 const onSockets = Object.fromEntries(["native", "fred", "command", "endpoint", "connect", "worker"].map((client) => [client, "it uses sockets"]));
+const withoutIsDone = { command: "its `status` shows each node, and gives no verdict" };
 const withoutLogin = { edge: "its proxy logs in", npm: "its proxy logs in", fred: "it logs in itself" };
 const withoutOwnConnections = { edge: "its proxy connects", npm: "its proxy connects", fred: "it connects itself" };
 const onBudget = Object.fromEntries(["edge", "npm", "worker"].map((client) => [client, "it spends no request on an error"]));
@@ -329,10 +335,10 @@ export const table = {
         "another replica runs it after an error": { given: [meanwhile(job, "failed", [fail])], call: job, outcome: "ran" },
         "the next run is another job": { given: [meanwhile(job, "ran")], call: { ...job, run: 2 }, outcome: "ran" },
         "it is done when it has run, and not while it runs": { given: [meanwhile(job, "ran", [meanwhile(isDone, "undone")])], call: isDone, outcome: "done" },
-        "in an outage, that is unknown": { given: [meanwhile(job, "ran"), down(0, 1)], call: isDone, outcome: "outage" },
-        "also if one node is enough to tell": { given: [key("done", [0]), down(1)], call: isDone, outcome: "outage" },
+        "in an outage, that is unknown": { given: [meanwhile(job, "ran"), down(0, 1)], call: isDone, outcome: "outage", except: withoutIsDone },
+        "also if one node is enough to tell": { given: [key("done", [0]), down(1)], call: isDone, outcome: "outage", except: withoutIsDone },
         "but not if the others have no winner": { given: [key("lock", [0], 3000), down(1)], call: isDone, outcome: "undone" },
-        "a replica that cannot see the nodes reports an outage": { given: [key("lock"), after("inspect", down(0, 1, 2))], call: job, outcome: "outage" },
+        "a replica that cannot see the nodes reports an outage": { given: [key("lock"), after("inspect", crashed(0, 1, 2))], call: job, outcome: "outage" },
         "a replica that would wait skips it then": { given: [meanwhile(job, "ran")], call: { ...job, wait: HOUR / 2 }, outcome: "skipped" },
         "it ends the wait": { given: [key("done")], call: { ...once, wait: HOUR / 2 }, outcome: "done" },
         "a majority is enough evidence": { given: [key("done", MAJORITY), down(2)], call: once, outcome: "done" },

@@ -213,16 +213,30 @@ for (const runtime of ["workerd", "local workerd"]) {
     simulated(`ten calls that watch their jobs share their requests in ${runtime}`, async () => {
         const { client, servers } = setUp({ runtime, nodes: 1 });
         const jobs = Array.from({ length: 10 }, (_, id) => `job${id}`);
-        for (const job of jobs) servers[0].execute(["SET", `${job}@1`, `${"a".repeat(32)}00000001`, "NX", "PX", `${HOUR}`]);
+        for (const job of jobs)
+            servers[0].execute([
+                "SET",
+                `${job}@1`,
+                `${"a".repeat(32)}00000001`,
+                "NX",
+                "PX",
+                `${HOUR}`,
+            ]);
 
-        const errors = await Promise.all(jobs.map((job) => once(client, job, 1, HOUR, () => {}).catch((error) => error)));
-        assert.ok(errors.every((error) => /no sign of life/.test(error?.message)), `${errors[0]}`);
+        const errors = await Promise.all(
+            jobs.map((job) => once(client, job, 1, HOUR, () => {}).catch((error) => error)),
+        );
+        assert.ok(
+            errors.every((error) => /no sign of life/.test(error?.message)),
+            `${errors[0]}`,
+        );
         assert.ok(world.invocation.requests <= 15, `${world.invocation.requests} requests`);
     });
 
     simulated(`ten jobs of 23 s on three nodes share their heartbeats in ${runtime}`, async () => {
         const { client } = setUp({ runtime });
-        const run = (id) => once(client, `job${id}`, 1, HOUR, () => sleep(23 * SECOND + 100 * id).then(() => id));
+        const run = (id) =>
+            once(client, `job${id}`, 1, HOUR, () => sleep(23 * SECOND + 100 * id).then(() => id));
 
         const ids = Array.from({ length: 10 }, (_, id) => id);
         assert.deepEqual(await Promise.all(ids.map(run)), ids);

@@ -176,7 +176,7 @@ impl<E> Job<E> {
     }
 
     /// As [`Session::handle_timeout`]. Only this input starts a further attempt, so that a driver
-    /// can apply [backpressure](crate::load) by delaying it.
+    /// can apply backpressure by delaying it.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.session.handle_timeout(now);
         if let Some(run) = &mut self.run
@@ -198,7 +198,7 @@ impl<E> Job<E> {
         }
     }
 
-    /// Sends a heartbeat or a read that is due soon. Jobs that have shared one request stay in step.
+    /// Sends a heartbeat or a read that is due soon. Jobs that share one request stay in step.
     pub fn hasten(&mut self, now: Instant) {
         match self.run.as_deref_mut() {
             Some(Run { phase: Phase::Pausing(_), timer, .. })

@@ -21,10 +21,11 @@ fn at(millis: u64) -> Instant {
 
 /// Returns a job on three nodes, and the commands of its first attempt.
 fn competing() -> (Job<()>, Vec<Command>) {
-    let config = Config::new(Quorum::of(3).unwrap(), Ttl::new(KEEP).unwrap()).unwrap();
+    let (quorum, ttl) = (Quorum::of(3).expect("1 to 16 nodes"), Ttl::new(KEEP).expect("a ttl"));
+    let config = Config::new(quorum, ttl).expect("the defaults are valid");
     let mut job = Job::from(Session::new(config.with_renewal(Renewal::up_to(Duration::MAX))));
     job.compete(at(0), Terms { keep: KEEP, ..Terms::default() });
-    job.acquire(at(0), [7; 16], None).unwrap();
+    job.acquire(at(0), [7; 16], None).expect("a new session is idle");
 
     let acquires = commands(&mut job);
     (job, acquires)
@@ -50,9 +51,10 @@ fn queued() -> (Job<()>, Vec<Command>) {
     reply(&mut job, at(2), &releases, NO);
     assert!(matches!(job.poll_event(), Some(Event::Retrying { .. })));
 
-    let query = job.poll_query().unwrap();
+    let query = job.poll_query().expect("it reads the key");
     let QueryKind::Read(read) = query.kind else { panic!("{query:?}") };
-    let free = Sighting::of(&Value::Array(&[Value::Nil, Value::Int(-2), Value::Int(0)])).unwrap();
+    let free = Value::Array(&[Value::Nil, Value::Int(-2), Value::Int(0)]);
+    let free = Sighting::of(&free).expect("the reply for a free key");
     let list = NodeList::unchecked(job.config().quorum());
     for node in query.nodes {
         job.handle_sighting(at(3), &list, (read, node), Ok(free));

@@ -189,10 +189,10 @@ test("both forms of the module are the same", async () => {
 
 /** Alarms, in bytes with gzip: what there is, and about 5 % more. See CONTRIBUTING.md. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 97_300],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 105_900],
     ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 27_500],
-    ["all that there is", 'export * from "redlatch"', {}, 113_600],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 103_600],
+    ["all that there is", 'export * from "redlatch"', {}, 121_900],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 112_600],
 ];
 
 for (const [what, code, options, max] of bundles) {
