@@ -1,4 +1,4 @@
-# Publishes everything when a tag such as v0.1.0 is pushed: see CONTRIBUTING.md.
+# Publishes everything when a tag such as v0.1.0 is pushed: see ../RELEASING.md.
 name: Release
 
 on:
