@@ -69,6 +69,8 @@ struct Run<E> {
     /// The command budget of the first attempt.
     max_commands: u32,
     reads: u32,
+    /// The nodes whose latest read has failed.
+    unreadable: NodeSet,
     verdict: Option<Verdict>,
     event: Option<Event>,
     queries: VecDeque<Query>,
@@ -118,6 +120,7 @@ impl<E> Job<E> {
             list: NodeList::unchecked(config.quorum()),
             max_commands,
             reads: 0,
+            unreadable: NodeSet::EMPTY,
             verdict: None,
             event: None,
             queries: VecDeque::new(),
@@ -229,6 +232,10 @@ impl<E> Job<E> {
 
         run.list = *list;
         awaited.remove(node);
+        match result {
+            Ok(_) => run.unreadable.remove(node),
+            Err(_) => run.unreadable.insert(node),
+        }
         if result.as_ref().is_ok_and(|seen| run.contest.handle_sighting(now, node, seen)) {
             *awaited = NodeSet::EMPTY;
         }
@@ -532,6 +539,8 @@ impl<E> Run<E> {
         let now = session.now();
         let [.., random] = derive_nonce(session.nonce(), self.reads);
         let taken = Cause::Contended { retry_after: None };
+        // Without a majority in sight, a winner could renew its lock, finish or fail unseen.
+        let is_blind = self.unreadable.len() >= self.config.quorum().majority();
 
         match self.contest.next(now, random) {
             Step::Attempt { after } => self.enter(Phase::Queued, now.saturating_add(after)),
@@ -540,10 +549,9 @@ impl<E> Run<E> {
                 self.enter(Phase::Pausing(nodes), now.saturating_add(after));
             }
             Step::Done => self.end(taken, Some(Verdict::Done)),
+            Step::Running if is_blind && !self.terms.needs_life => self.end(Cause::NoQuorum, None),
             Step::Running => self.end(taken, Some(Verdict::Running)),
-            Step::Blocked(Obstacle::NoWinner | Obstacle::NoSignOfLife)
-                if self.contest.is_blind() =>
-            {
+            Step::Blocked(Obstacle::NoWinner | Obstacle::NoSignOfLife) if is_blind => {
                 self.end(Cause::NoQuorum, None);
             }
             Step::Blocked(obstacle) => {

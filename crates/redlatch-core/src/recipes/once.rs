@@ -471,13 +471,6 @@ impl Contest {
         MAX_REQUESTS.saturating_sub(self.spare_requests)
     }
 
-    /// Returns `true` if a majority has not replied to its latest read. A winner could then renew
-    /// its lock, or finish its job, unseen.
-    #[must_use]
-    pub const fn is_blind(&self) -> bool {
-        self.unresponsive.len() >= self.quorum.majority()
-    }
-
     /// Records that a [`Step::Look`] is sent `now`, and returns its timeout.
     pub fn begin_read(&mut self, now: Instant) -> Duration {
         self.look_at = now;

@@ -15,6 +15,9 @@ use crate::silence::MAX_PROLONGED;
 use crate::wire::Value;
 use crate::{Command, CommandId, Config, Instant, Op, Retry, Token, Ttl, settings};
 
+const JOB_TTL: &str = "a job's ttl must equal `keep` or be at least 10 s, and at most the restart \
+    guard; `keep` must be 1 ms to 100 years, in whole ms";
+
 /// For jobs that run once. They need a transport of byte streams.
 impl Endpoint {
     /// Like [`acquire`](Self::acquire), but competes for one run of a job, such as
@@ -45,7 +48,7 @@ impl Endpoint {
             .map_err(Error::invalid)?;
         let recover_after = Some(config.ttl().as_duration()).filter(|ttl| *ttl != keep);
         let ttl = once::lock_ttl(keep, recover_after, self.restart_guard.map(Ttl::as_duration));
-        let ttl = Ttl::new(ttl.map_err(Error::invalid)?).map_err(Error::invalid)?;
+        let ttl = Ttl::new(ttl.map_err(|_| Error::invalid(JOB_TTL))?).map_err(Error::invalid)?;
 
         let config = if ttl < config.ttl() { config.with_short_ttl(ttl) } else { config };
         let config = if config.renewal().is_some() { config } else { settings::for_work(config) };
@@ -55,7 +58,8 @@ impl Endpoint {
     }
 
     /// Records that a job is done. Its [`release`](Self::release) then stores that on the nodes,
-    /// and reports whether a majority has confirmed it. Without this call, the job can run again.
+    /// and reports whether a majority has confirmed it. Without this call, or after
+    /// [`hand_over`](Self::hand_over), the job can run again.
     pub fn finish(&mut self, lock: LockId) {
         if let Some(entry) = self.locks.get_mut(&lock)
             && let Some(terms) = entry.terms

@@ -297,6 +297,20 @@ fn no_replica_that_needs_a_sign_of_life_skips_the_job_of_a_dead_winner() {
     }
 }
 
+/// The dead winner's key begins to look like a claim while the replicas watch it.
+#[test]
+fn a_replica_reports_an_outage_only_if_it_cannot_see_the_nodes() {
+    let recover_after = Some(Duration::from_secs(20));
+    let dead = Scenario { fault: Some(Fault::Crash), late_ms: 1_000, recover_after, ..WATCH };
+    let fault = Some(Fault::OutageWhileWorking);
+    let blind = Scenario { fault, wait_ms: 7_500, needs_life: false, ..WATCH };
+
+    for seed in seeds(SEEDS) {
+        assert_eq!(dead.run(seed).outages, 0, "seed {seed}");
+        assert_eq!(blind.run(seed).outages, RACE.replicas - 1, "seed {seed}");
+    }
+}
+
 #[test]
 fn only_a_replica_with_a_wait_takes_over_a_job_whose_key_goes_early() {
     let failing = Scenario { fault: Some(Fault::JobFails), late_ms: 500, work_ms: 1_000, ..WATCH };

@@ -151,6 +151,8 @@ pub(crate) struct Outcome {
     pub(crate) baseless_skips: usize,
     /// The longest call of a replica that has failed.
     pub(crate) slowest_error_ms: u64,
+    /// How many replicas have reported an outage.
+    pub(crate) outages: usize,
     pub(crate) max_requests: u64,
     /// How many nodes have the mark shortly before `keep` has passed, and shortly after.
     pub(crate) marks: [usize; 2],
@@ -433,12 +435,13 @@ impl World {
                     self.replicas[replica].is_stopped = true;
                 }
             }
-            Event::Failed { .. } => match job.verdict() {
+            Event::Failed { cause, .. } => match job.verdict() {
                 Some(Verdict::Done) => self.skip(replica, End::Done),
                 Some(Verdict::Running) => self.skip(replica, End::Running),
                 Some(Verdict::Blocked(_) | Verdict::Overloaded) | None => {
                     let call_ms = (self.kernel.now() - self.replicas[replica].began) / MS;
                     self.outcome.slowest_error_ms = self.outcome.slowest_error_ms.max(call_ms);
+                    self.outcome.outages += usize::from(cause == Cause::NoQuorum);
                     self.end_claim(replica);
                     self.outcome.ends.push(End::Error);
                 }
