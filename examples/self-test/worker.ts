@@ -1,5 +1,5 @@
 // Takes one step of a check for each request. It judges nothing, because its clock is under test.
-import { ContendedError, RedlatchError, adopt, handOver, isDone, once } from "redlatch";
+import { ContendedError, NoQuorumError, RedlatchError, adopt, handOver, isDone, once } from "redlatch";
 import type { Lease, Redlatch } from "redlatch";
 import { connect } from "redlatch/connect";
 
@@ -83,7 +83,11 @@ function stepsOf(redlatch: Redlatch, context: Context) {
         },
 
         isJobDone(): Promise<boolean> {
-            return isDone(redlatch, "job", 1);
+            // The check asks again, so one late reply does not fail it.
+            return isDone(redlatch, "job", 1).catch((error) => {
+                if (error instanceof NoQuorumError) return false;
+                throw error;
+            });
         },
     };
 }

@@ -6,8 +6,8 @@ use redlatch_core::internal::recipes::job::{self, QueryKind};
 use redlatch_core::{NodeId, Op};
 
 use super::context::LockContext;
+use super::keys::{inspect_node, run};
 use super::request::Outbox;
-use crate::inspect::{inspect_node, run};
 use crate::node::{Connection, LockId, Message, NodeError, Query};
 
 pub(super) fn start(lock: LockId, context: &Arc<LockContext>, query: job::Query, outbox: &Outbox) {

@@ -12,9 +12,10 @@ use redlatch_core::wire::Compare;
 use redlatch_types::{Error, Options, Outcome, Resources, Votes};
 
 use crate::client::Redlatch;
+use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem};
+use crate::engine::keys;
 use crate::guard::{Guard, LeaseView};
-use crate::{clock, inspect};
 
 impl Redlatch {
     /// Runs `work` unless another client has run `job` for the same `run`, or is running it. In
@@ -163,7 +164,7 @@ impl Redlatch {
         let read = |id: NodeId| {
             let (context, query) = (context.clone(), query.clone());
             self.spawn(async move {
-                (id, inspect::inspect_node(&context, &query, &context.nodes[id.index()]).await)
+                (id, keys::inspect_node(&context, &query, &context.nodes[id.index()]).await)
             })
         };
 

@@ -10,10 +10,11 @@ use redlatch_types::internal::revoke;
 use redlatch_types::{Error, Resources, Vote};
 
 use crate::client::Redlatch;
+use crate::clock;
+use crate::engine::keys;
 use crate::engine::{LockContext, command};
 use crate::lease::LeaseParts;
 use crate::node::{Connection, Node, NodeError, Query, resp};
-use crate::{clock, inspect};
 
 impl Redlatch {
     /// Takes the lock on `resources` away from its holder. Returns `false` if the lock is free.
@@ -122,7 +123,7 @@ impl Redlatch {
 async fn read(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Vec<Sighting>, Vote> {
     let (query, mut sightings) = (Query::administrative(), Vec::new());
     for key in keys {
-        sightings.push(inspect::inspect_node(key, &query, node).await.map_err(|it| failure(&it))?);
+        sightings.push(keys::inspect_node(key, &query, node).await.map_err(|it| failure(&it))?);
     }
     Ok(sightings)
 }
@@ -149,10 +150,10 @@ async fn replace_key(
     op: Op,
 ) -> Result<bool, NodeError> {
     if key.dialect.has_scripts(connection.compare) {
-        return inspect::run(key, node, &connection, op).await;
+        return keys::run(key, node, &connection, op).await;
     }
 
-    let seen = inspect::read_key(key, node, &connection, false).await?;
+    let seen = keys::read_key(key, node, &connection, false).await?;
     let wire = key.wire(key.dialect.with(connection.compare)).map_err(NodeError::new)?;
     let replace = resp::with_value(&seen, |seen| {
         let mut buffer = vec![0; wire.buffer_len()];

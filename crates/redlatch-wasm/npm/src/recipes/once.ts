@@ -232,7 +232,8 @@ export async function isDone(
         };
 
         core.observe();
-        const replies = await inspectNodes(context, names, ASK_TIMEOUT, isEnough);
+        const timeout = Math.max(ASK_TIMEOUT, context.options.nodeTimeout ?? 0);
+        const replies = await inspectNodes(context, names, timeout, isEnough);
         if (result >= 0) return result === 1;
 
         const votes = context.nodes.map(({ name: node }, index): Vote => {
