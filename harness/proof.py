@@ -110,6 +110,9 @@ class Proof:
     promise: Any
 
     def __init__(self, left_out=None):
+        # Without an assumption, the proof has to fail, and may do so by a timeout. Otherwise only a
+        # hang may reach the limit, even on a busy machine.
+        self.timeout_ms = 20_000 if left_out else 900_000
         self.left_out, self.assumptions = left_out, []
 
     def assume(self, name, formula):
@@ -133,7 +136,7 @@ class Proof:
         ]
         for step, change in self.steps(now, then).items():
             solver = Solver()
-            solver.set("timeout", 20_000)
+            solver.set("timeout", self.timeout_ms)
             solver.add(*self.axioms(), *self.invariant(now).values(), change, *small)
             if solver.check() != sat:
                 yield f"“{step}” cannot happen: {solver.check()}"
@@ -148,7 +151,7 @@ class Proof:
         for where, given, statements in claims:
             for name, statement in statements.items():
                 solver = Solver()
-                solver.set("timeout", 20_000)
+                solver.set("timeout", self.timeout_ms)
                 solver.add(*axioms, *given, Not(statement))
                 if solver.check() != unsat:
                     yield f"{where}: {name}"
