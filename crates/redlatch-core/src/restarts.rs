@@ -251,10 +251,26 @@ impl Doubt {
     }
 
     /// Returns the veto that explains why an attempt with this `tally` has failed, if there is one.
-    pub(crate) fn veto(&self, now: Instant, quorum: Quorum, tally: &Tally) -> Option<Veto> {
+    ///
+    /// The `earlier` veto of the same call stands if only its restarted nodes complete a majority
+    /// of rejections. They lack the scripts, so a release can arrive after the next attempt.
+    pub(crate) fn veto(
+        &self,
+        now: Instant,
+        quorum: Quorum,
+        tally: &Tally,
+        earlier: Option<Veto>,
+    ) -> Option<Veto> {
+        let remaining = self.ends.saturating_duration_since(now);
+        if let Some(Veto { restarted, .. }) = earlier {
+            let others = tally.rejected.minus(restarted.intersection(self.nodes));
+            if (others.len() + 1..=tally.rejected.len()).contains(&quorum.majority()) {
+                return Some(Veto { restarted, remaining });
+            }
+        }
+
         let has_majority = tally.accepted.len() >= quorum.majority();
         let is_vetoed = has_majority && self.judge(quorum, tally, NodeSet::EMPTY) == Ruling::Vetoed;
-        let remaining = self.ends.saturating_duration_since(now);
         is_vetoed.then_some(Veto { restarted: self.nodes.intersection(tally.accepted), remaining })
     }
 }

@@ -177,6 +177,22 @@ fn a_veto_names_the_node_and_lasts_as_long_as_the_key_or_the_doubt() {
 }
 
 #[test]
+fn a_veto_stands_if_the_restarted_node_still_has_the_key_of_the_previous_attempt() {
+    for (votes, stands) in [([NO, YES, NO], true), ([YES, NO, NO], false)] {
+        let old = start(9, DAY_MS, NO_LOG);
+        let mut client = Client::of(&[start(1, 2_000, NO_LOG), old, old]);
+        client.acquire();
+        client.vote(&[YES, YES, NO]);
+        while !client.commands.iter().any(is_vote) {
+            client.sleep();
+        }
+
+        client.vote(&votes);
+        assert_eq!(client.session.veto().is_some(), stands);
+    }
+}
+
+#[test]
 fn only_a_node_that_may_have_brought_a_released_key_back_loses_its_veto() {
     for (first_info, second_info, has_veto) in [
         (SNAPSHOT, SNAPSHOT, false),
