@@ -30,10 +30,10 @@ const values = {
 
 /** Recognises a script by its arguments. */
 const commands = {
-    inspect: /@1\r\n\$1\r\n1\r\n/,
-    read: /MGET|@1\r\n\$1\r\n1\r\n/i,
-    extend: /@1\r\n\$40\r\n\w+\r\n\$7\r\n3605000/,
-    mark: /@1\r\n\$40\r\n\w+\r\n\$7\r\n(35|3600000)/,
+    inspect: /@1(#done\{.*)?\r\n\$1\r\n1\r\n/,
+    read: /MGET|@1(#done\{.*)?\r\n\$1\r\n1\r\n/i,
+    extend: /@1(#done\{.*)?\r\n\$40\r\n\w+\r\n\$7\r\n3605000/,
+    mark: /@1(#done\{.*)?\r\n\$40\r\n\w+\r\n\$7\r\n(35|3600000)/,
     replace: /[0-9a-f]{32}ffffffff/,
     "replace the holder": /ffffffff(\W+32)?\W+a{32}/,
 };

@@ -22,6 +22,15 @@ pub struct Command {
     pub deadline: Instant,
 }
 
+impl Command {
+    /// Returns all that the encoding depends on, so that a driver can reuse it for the next node.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn content(&self) -> (Op, bool) {
+        (self.op, self.id.extends_claim)
+    }
+}
+
 /// Correlates a reply with its command. It carries the token, the round and the send time, so that
 /// even a late reply is applied only to its own attempt, round and node (R7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -33,9 +42,21 @@ pub struct CommandId {
     pub(crate) kind: Kind,
     /// Whether it is a release that puts the waiter into the node's queue.
     pub(crate) joins: bool,
+    /// Whether it extends a job's claim. The node then checks that the job is not done.
+    pub(crate) extends_claim: bool,
 }
 
 impl CommandId {
+    pub(crate) const fn new(
+        token: Token,
+        sent: Instant,
+        round: u32,
+        node: NodeId,
+        kind: Kind,
+    ) -> Self {
+        Self { token, sent, round, node, kind, joins: false, extends_claim: false }
+    }
+
     /// Returns the node to send the command to.
     #[must_use]
     pub const fn node(&self) -> NodeId {

@@ -19,6 +19,10 @@ pub const SETTINGS_KEY: &str = "redlatch:settings";
 
 /// Separates the name of a job from the name of a run.
 pub const RUN_SEPARATOR: &str = "@";
+/// Follows the name of a run in the key that has the copy of its mark.
+pub const COPY_SUFFIX: &str = "#done";
+/// The only field of that key.
+pub const COPY_FIELD: &str = "mark";
 /// Separates the name of a semaphore from the number of a permit.
 pub const PERMIT_SEPARATOR: &str = "#";
 /// A semaphore stores its number of permits in a key of its own. That key is named like a permit's
@@ -118,6 +122,7 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("ATTEMPT_AT", Number(NONCE_DIGITS + 1)),
         ("RESERVED", Text(RESERVED_MARK.as_bytes())),
         ("DONE", Text(DONE_MARK.as_bytes())),
+        ("COPY_FIELD", Text(COPY_FIELD.as_bytes())),
         ("READERS_TOKEN", Text(&READERS_TOKEN)),
         ("RESERVATION_MS", Number(RESERVATION_MS)),
         ("PROPOSAL_TOLERANCE_US", Number(PROPOSAL_TOLERANCE_US)),

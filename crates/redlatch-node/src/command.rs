@@ -69,8 +69,9 @@ pub enum Command<'a> {
         op: Op,
         /// The lock keys.
         names: Vec<&'a [u8]>,
-        /// Redlatch's auxiliary keys: queue keys for a release, and fence keys for any other
-        /// operation. There is one for each lock key, or there are none.
+        /// Redlatch's auxiliary keys: queue keys for a release, the copy of a job's mark for an
+        /// extension, a mark or a replacement, and fence keys for any other operation.
+        /// There is one for each lock key, or there are none.
         ///
         /// For a reader's command, these are instead the lock's fence key, queue key and readers'
         /// key, in that order.
@@ -208,7 +209,8 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
             run(Op::Seal { token: parse_token(token)?, fence }, n, number(retention)?, 0)
         }
         (EXTEND | EXTEND_SEVERAL, [token, ttl]) => {
-            run(Op::Extend { token: parse_token(token)?, ttl: parse_ttl(ttl)? }, count, 0, 0)
+            let n: &[u8] = if script == EXTEND { b"1" } else { count };
+            run(Op::Extend { token: parse_token(token)?, ttl: parse_ttl(ttl)? }, n, 0, 0)
         }
         (RELEASE, [token, wait]) => {
             run(Op::Release { token: parse_token(token)?, position: parse_wait(wait) }, b"1", 0, 0)
@@ -248,8 +250,9 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
             run(op, b"1", number(retention)?, number(max_ttl)?)
         }
         (INSPECT | INSPECT_SEVERAL, [n]) => {
-            let (names, fences) = split(n)?;
-            Ok(Command::Inspect { names: names.to_vec(), fences: fences.to_vec() })
+            let (names, own_keys) = split(n)?;
+            let fences = own_keys.iter().filter(|key| key.starts_with(b"redlatch:")).copied();
+            Ok(Command::Inspect { names: names.to_vec(), fences: fences.collect() })
         }
         (DECLARE_FRESH, []) => match *keys {
             [marker] => Ok(Command::DeclareFresh { marker }),

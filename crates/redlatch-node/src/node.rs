@@ -10,6 +10,7 @@ use redlatch_core::{Fence, Op, Reply, Standing, Token, Ttl};
 use crate::cell::{self, Key, WallMillis, correct_proposal, fence_expiry};
 use crate::command::{Command, GuardArgs, Value, wants_hints};
 use crate::guard::Guard;
+use crate::no_listener;
 use crate::queue::{Notify, WaitQueue};
 use crate::readers::Readers;
 
@@ -45,6 +46,10 @@ pub struct Node {
     fences: Keys<(u64, WallMillis)>,
     queues: Keys<WaitQueue<WAITERS>>,
     readers: Keys<Readers<READERS>>,
+    /// Whether the node has a policy `volatile-*`, and a limit on its memory.
+    may_evict: bool,
+    /// The copies of jobs' marks, each under the name of its lock key.
+    copies: Keys<Key>,
 }
 
 /// The start of a server process, and the snapshot that it has loaded.
@@ -73,7 +78,16 @@ impl Node {
             fences: Keys::new(),
             queues: Keys::new(),
             readers: Keys::new(),
+            may_evict: false,
+            copies: Keys::new(),
         }
+    }
+
+    /// Makes the node a cache, on which a job's mark gets a copy. To evict a lock key, delete it
+    /// with [`set_key`](Self::set_key).
+    #[doc(hidden)]
+    pub const fn allow_eviction(&mut self) {
+        self.may_evict = true;
     }
 
     /// Gives the node another `run_id`, as each start of a Redis process does. Its uptime goes on;
@@ -106,7 +120,7 @@ impl Node {
 
     /// Deletes all data, as `FLUSHALL` does.
     pub fn flush(&mut self) {
-        *self = Self { start: self.start, ..Self::new(self.run_id) };
+        *self = Self { start: self.start, may_evict: self.may_evict, ..Self::new(self.run_id) };
     }
 
     /// Returns the value and the expiry of a lock key.
@@ -258,8 +272,12 @@ impl Node {
                     }
                 }
                 let corrected = correct_proposal(now, *op);
-                let (reply, standing) =
-                    self.apply(now, &corrected, names, own_keys, *retention_ms, notify);
+                let (reply, standing) = match (op, &**names, &**own_keys) {
+                    (Op::Extend { .. } | Op::Mark { .. } | Op::Replace { .. }, [name], [_copy]) => {
+                        (self.apply_with_copy(now, op, name), None)
+                    }
+                    _ => self.apply(now, &corrected, names, own_keys, *retention_ms, notify),
+                };
                 if let (Some(standing), [name]) = (standing, &**names) {
                     let left = self.key(now, name).map_or(-1, |key| signed(key.expires_at - now));
                     return Value::ints([1, encode_standing(standing), left]);
@@ -287,6 +305,32 @@ impl Node {
             Command::Info => Value::Bytes(self.info(now).into_bytes()),
             Command::Ping => Value::Status("PONG"),
             Command::Prepare => Value::Status("OK"),
+        }
+    }
+
+    /// Runs an `op` that has the key for the copy of a job's mark.
+    fn apply_with_copy(&mut self, now: WallMillis, op: &Op, name: &[u8]) -> Reply {
+        let held = self.key(now, name).map(|key| key.token);
+        let is_own = held == Some(op.token());
+        let is_replace = matches!(op, Op::Replace { .. });
+        if matches!(op, Op::Extend { .. }) && is_own || is_replace && held.is_none() {
+            self.restore(now, name);
+        }
+
+        let (reply, _) = self.apply(now, op, &[name], &[], 0, &mut no_listener);
+        if is_replace && matches!(reply, Reply::Accepted { .. }) {
+            self.copies.remove(name);
+        } else if matches!(op, Op::Mark { .. }) && is_own && self.may_evict {
+            let mark = self.key(now, name);
+            store(&mut self.copies, name, mark);
+        }
+        reply
+    }
+
+    /// Writes a job's mark again from its copy, if there is one.
+    fn restore(&mut self, now: WallMillis, name: &[u8]) {
+        if let Some(&copy) = self.copies.get(name).filter(|copy| now < copy.expires_at) {
+            self.set_key(name, Some(copy));
         }
     }
 
@@ -355,6 +399,11 @@ impl Node {
     }
 
     fn inspect(&mut self, now: WallMillis, names: &[&[u8]], fences: &[&[u8]]) -> Value {
+        if let [name] = names
+            && self.key(now, name).is_none()
+        {
+            self.restore(now, name);
+        }
         let held: Vec<Key> = names.iter().filter_map(|name| self.read_key(now, name)).collect();
         let remaining = held.iter().map(|key| key.expires_at - now).max();
         let fence = fences.iter().map(|fence| self.read_fence(now, fence)).max();

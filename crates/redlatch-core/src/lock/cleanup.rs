@@ -341,7 +341,10 @@ pub(crate) fn release(
     node_timeout_nanos: u64,
 ) -> Command {
     Command {
-        id: CommandId { token, sent, round, node, kind: Kind::Release, joins: position.is_some() },
+        id: CommandId {
+            joins: position.is_some(),
+            ..CommandId::new(token, sent, round, node, Kind::Release)
+        },
         op: Op::Release { token, position },
         deadline: sent.plus_nanos(node_timeout_nanos),
     }

@@ -227,7 +227,7 @@ impl Hold {
 
         let token = self.token;
         Some(Command {
-            id: CommandId { token, sent: now, round, node, kind: Kind::Repair, joins: false },
+            id: CommandId::new(token, now, round, node, Kind::Repair),
             op: Op::Repair { token, ttl: config.ttl() },
             deadline: now.plus_nanos(config.node_timeout_nanos()),
         })

@@ -41,7 +41,7 @@ impl Round {
     }
 
     pub(crate) const fn id(&self, node: NodeId, token: Token, kind: Kind) -> CommandId {
-        CommandId { token, sent: self.sent, round: self.number, node, kind, joins: false }
+        CommandId::new(token, self.sent, self.number, node, kind)
     }
 
     /// Returns the nodes that may still reply in time.

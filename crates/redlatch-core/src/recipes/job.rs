@@ -27,7 +27,7 @@ pub use self::query::{Query, QueryKind};
 use super::Failure;
 use super::mark::MarkEnd;
 use super::once::{self, Contest, LAST_EXTENSION, Obstacle, PAUSE, Step, Terms, Verdict};
-use crate::command::Command;
+use crate::command::{Command, Kind};
 use crate::config::Config;
 use crate::event::{Cause, Event, Loss, Released, WrongPhase};
 use crate::inspection::Sighting;
@@ -270,13 +270,19 @@ impl<E> Job<E> {
 
     /// As [`Session::poll_command`].
     pub fn poll_command(&mut self) -> Option<Command> {
-        let command = self.session.poll_command();
-        if command.is_some() || self.run.is_none() {
+        let mut command = self.session.poll_command();
+        if self.run.is_none() {
             return command;
         }
+        if command.is_none() {
+            self.advance();
+            command = self.session.poll_command();
+        }
 
-        self.advance();
-        self.session.poll_command()
+        if let (Some(Command { id, .. }), Some(Phase::Prolonging)) = (&mut command, self.phase()) {
+            id.extends_claim = id.kind == Kind::Extend;
+        }
+        command
     }
 
     /// Returns the next query to send. Drain the queries after the commands.
@@ -502,11 +508,16 @@ impl<E> Run<E> {
                     let _lost = session.release(now);
                 }
             }
-            (Phase::Attempting | Phase::Prolonging, Event::Lost { lease, .. }) => {
+            (Phase::Attempting | Phase::Prolonging, Event::Lost { lease, loss }) => {
                 self.contest.handle_failed_extension(lease.token);
                 // No work runs, so the other keys need not keep rivals out (R23).
                 let _idle = session.release(now);
-                self.fail(session, Cause::NoQuorum, Tally::default());
+                // Nodes that reject the extension may have restored the mark, so read them.
+                let cause = match loss {
+                    Loss::Rejected => Cause::Contended { retry_after: None },
+                    Loss::Expired | Loss::MaxHold | Loss::Shutdown => Cause::NoQuorum,
+                };
+                self.fail(session, cause, Tally::default());
             }
             (Phase::Abandoning(responses, denied), Event::Released(_) | Event::Lost { .. }) => {
                 session.restore_explanation(mem::replace(responses, Responses::NEW), *denied);

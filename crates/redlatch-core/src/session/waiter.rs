@@ -308,7 +308,7 @@ impl Waiter {
         let node = self.peek.take()?;
         let token = lock.queued_wait()?.token;
         Some(Command {
-            id: CommandId { token, sent: now, round: 0, node, kind: Kind::Peek, joins: false },
+            id: CommandId::new(token, now, 0, node, Kind::Peek),
             op: Op::Peek { token, position: lock.queue_position()? },
             deadline: now.plus_nanos(lock.config().node_timeout_nanos()),
         })

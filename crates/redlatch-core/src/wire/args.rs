@@ -202,10 +202,14 @@ impl<'a> Writer<'_, 'a> {
             let Some(key) = OwnKey::of(prefix, name) else {
                 return self.fail(KeysError::FenceSlot { index }.into());
             };
-            if let Some(part) = self.take(key.len()) {
-                key.write(part);
-                self.push(part);
-            }
+            self.own_key(&key);
+        }
+    }
+
+    pub(super) fn own_key(&mut self, key: &OwnKey<'_>) {
+        if let Some(part) = self.take(key.len()) {
+            key.write(part);
+            self.push(part);
         }
     }
 

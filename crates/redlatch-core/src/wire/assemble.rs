@@ -52,6 +52,7 @@ const PARTS: &[(&str, &[u8])] = parts![
     "reject",
     "release",
     "restart_guard",
+    "restore",
     "run_id",
     "standing",
     "store_fence",

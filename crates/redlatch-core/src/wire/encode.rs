@@ -1,13 +1,13 @@
 //! Turns an operation into the arguments of a Redis command.
 
 use super::args::{self, Args, Writer};
-use super::keys::{MARKER, QUARANTINE};
+use super::keys::{MARKER, OwnKey, QUARANTINE};
 use super::script::{
     ACQUIRE, ACQUIRE_SEVERAL, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT, INSPECT_SEVERAL,
-    MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, SEAL, SEAL_SEVERAL, SHARED,
+    MARK, PEEK, RELEASE, RELEASE_SEVERAL, REPLACE, SEAL, SEAL_SEVERAL, SHARED, Script,
 };
 use super::{Answer, Compare, Dialect, Keys, Value, WireError};
-use crate::command::Op;
+use crate::command::{CommandId, Op};
 use crate::inspection::Sighting;
 use crate::lease::{Token, Ttl};
 use crate::names::{FENCE, QUEUE, READERS};
@@ -30,6 +30,7 @@ pub struct Wire<'a> {
     dialect: Dialect,
     application: &'a [u8],
     wants_hints: bool,
+    extends_claim: bool,
 }
 
 impl<'a> Wire<'a> {
@@ -41,7 +42,7 @@ impl<'a> Wire<'a> {
         if matches!(dialect, Dialect::Plain { .. }) && keys.names().len() > 1 {
             return Err(WireError::PlainKeys);
         }
-        Ok(Self { keys, dialect, application: b"", wants_hints: false })
+        Ok(Self { keys, dialect, application: b"", wants_hints: false, extends_claim: false })
     }
 
     /// Sets the application's name, for nodes that several applications share. Each application has
@@ -57,6 +58,13 @@ impl<'a> Wire<'a> {
     #[must_use]
     pub const fn with_hints(self) -> Self {
         Self { wants_hints: true, ..self }
+    }
+
+    /// Returns the encoder for the command with this `id`. Only a job's commands need it.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn for_command(self, id: &CommandId) -> Self {
+        Self { extends_claim: id.extends_claim, ..self }
     }
 
     /// Returns `true` if waiters for this lock can queue on the nodes (R18). Otherwise a
@@ -174,7 +182,11 @@ impl<'a> Wire<'a> {
                 w.numbers(&[fence.get(), n, retention_ms]);
             }
             Op::Extend { token, ttl } => {
-                w.script(pick(&EXTEND, &EXTEND_SEVERAL), form, names, (FENCE, &[]), 0);
+                if self.extends_claim && n == 1 {
+                    self.script_with_copy(&EXTEND, form, w);
+                } else {
+                    w.script(pick(&EXTEND, &EXTEND_SEVERAL), form, names, (FENCE, &[]), 0);
+                }
                 w.token(&token);
                 w.number(ttl.millis());
             }
@@ -201,16 +213,30 @@ impl<'a> Wire<'a> {
             }
             Op::Mark { token, ttl, is_fill: true } => set_if_free(names[0], token.done(), ttl, w),
             Op::Mark { token, ttl, is_fill: false } => {
-                w.script(&MARK, form, names, (FENCE, &[]), 0);
+                self.script_with_copy(&MARK, form, w);
                 w.token(&token);
                 w.number(ttl.millis());
             }
             Op::Replace { token, old } => {
-                w.script(&REPLACE, form, names, (FENCE, &[]), 0);
+                self.script_with_copy(&REPLACE, form, w);
                 w.token(&token);
                 w.pattern(old);
             }
         }
+    }
+
+    /// Returns the key for the copy of a job's mark, if this lock can have one.
+    fn copy(&self) -> Option<OwnKey<'a>> {
+        let (Dialect::Scripts { .. }, [name]) = (self.dialect, self.keys.names()) else {
+            return None;
+        };
+        OwnKey::of_copy(name)
+    }
+
+    fn script_with_copy(&self, script: &Script, form: Form, w: &mut Writer<'_, 'a>) {
+        let copy = self.copy();
+        w.script(script, form, self.keys.names(), (FENCE, &[]), copy.iter().len());
+        copy.iter().for_each(|key| w.own_key(key));
     }
 
     /// Adapts `position` for a lock that [cannot queue](Self::can_queue): a listener or a poller
@@ -366,7 +392,12 @@ impl<'a> Wire<'a> {
             // so it must be possible to inspect it.
             let has_fence = wants_fence && self.keys.check_fence_keys().is_ok();
             let script = if names.len() == 1 { &INSPECT } else { &INSPECT_SEVERAL };
-            w.script(script, Form::Sha1, names, (FENCE, if has_fence { names } else { &[] }), 0);
+            let fenced = if has_fence { names } else { &[] };
+            // The copy is `KEYS[3]`, so the lock key fills the gap if there is no fence key.
+            let copy = self.copy();
+            let keys = if copy.is_some() && !has_fence { &[names[0], names[0]] } else { names };
+            w.script(script, Form::Sha1, keys, (FENCE, fenced), copy.iter().len());
+            copy.iter().for_each(|key| w.own_key(key));
             w.number(names.len() as u64);
         })
     }

@@ -3,7 +3,7 @@
 use core::fmt;
 use core::time::Duration;
 
-use crate::names::{FENCE, OWN_PREFIX};
+use crate::names::{COPY_SUFFIX, FENCE, OWN_PREFIX, RUN_SEPARATOR};
 
 /// The key in which the restart guard stores the node's last known `run_id`. The application's
 /// name, if any, is appended after a colon.
@@ -109,7 +109,7 @@ impl<'a> Keys<'a> {
 /// One of Redlatch's own keys for a resource, such as its fence key or its queue key. The key is
 /// the concatenation of `parts`.
 pub(super) struct OwnKey<'a> {
-    parts: [&'a [u8]; 4],
+    parts: [&'a [u8]; 5],
 }
 
 impl<'a> OwnKey<'a> {
@@ -119,11 +119,29 @@ impl<'a> OwnKey<'a> {
     /// Returns `None` if such a name contains a `}`, which would end the tag too early.
     pub(super) fn of(prefix: &'a [u8], name: &'a [u8]) -> Option<Self> {
         if hash_tag(name).is_some() {
-            Some(Self { parts: [prefix, b"", name, b""] })
+            Some(Self { parts: [prefix, name, b"", b"", b""] })
         } else if name.contains(&b'}') {
             None
         } else {
-            Some(Self { parts: [prefix, b"{", name, b"}"] })
+            Some(Self { parts: [prefix, b"{", name, b"}", b""] })
+        }
+    }
+
+    /// Returns the key for the copy of a job's mark, if `name` is that of a run.
+    ///
+    /// A node checks each key of a script against the user's permissions, so this key begins with
+    /// `name`: any pattern that allows all runs of a job allows it too. A run without a name
+    /// gets no copy, because its user may be allowed only that one key.
+    pub(super) fn of_copy(name: &'a [u8]) -> Option<Self> {
+        let suffix = COPY_SUFFIX.as_bytes();
+        if !name.contains(&RUN_SEPARATOR.as_bytes()[0]) {
+            None
+        } else if hash_tag(name).is_some() {
+            Some(Self { parts: [name, suffix, b"", b"", b""] })
+        } else if name.contains(&b'{') || name.contains(&b'}') {
+            None
+        } else {
+            Some(Self { parts: [name, suffix, b"{", name, b"}"] })
         }
     }
 
@@ -235,11 +253,11 @@ impl fmt::Display for KeysError {
             Self::Duplicate { index } => {
                 write!(f, "resource {} was named before; name each one once", index + 1)
             }
-            Self::Slots { index, slot, first } => write!(
+            Self::Slots { index, .. } => write!(
                 f,
-                "resource {} is in Redis Cluster slot {slot} and the first one in slot {first}; \
-                 resources that are locked together must share a slot: give their names one hash \
-                 tag, as in {{order:7}}:stock and {{order:7}}:invoice",
+                "resource {} needs the same hash tag as the first, a part in braces, as in \
+                 {{order:7}}:stock and {{order:7}}:invoice; that holds on every server, so that \
+                 the lock would also fit into one slot of a cluster",
                 index + 1
             ),
             Self::FenceSlot { index } => write!(

@@ -44,16 +44,16 @@ macro_rules! script {
 //   the subscribers of one server (`pubsub.c` of Redis 7.0.15).
 
 /// Takes the key for a token and raises its fence number.
-pub const ACQUIRE: Script = script!("acquire.lua", "a52fbe87db63ab198b70d1156ea993908d3b9fe7");
+pub const ACQUIRE: Script = script!("acquire.lua", "4019164f20f81682c0b72aead4daa195f1b10b42");
 /// Raises the fence number of a key that holds a token.
 pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de94df80");
 /// Extends the expiry of a key that holds a token.
-pub const EXTEND: Script = script!("extend.lua", "5ff0837103e3bcc54d13b83e8dff6fc73f4ba7e1");
+pub const EXTEND: Script = script!("extend.lua", "da42168846efc4d1cfd06c7772963346735ad244");
 /// Deletes a key that holds a token. Also adds the client to the lock's queue or removes it, and
 /// reserves a free key for the next waiter.
 pub const RELEASE: Script = script!("release.lua", "91ba3f38d6488914b59d88d1101ee91ddc0e7548");
 /// Reads who holds a key, and its remaining ttl.
-pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
+pub const INSPECT: Script = script!("inspect.lua", "f22c5223e79ee80603653748c4d105a9edc9b90b");
 
 // The next five scripts are the same operations for several keys. They compute their indexes into
 // `KEYS`. Clusters of Alibaba Cloud reject such a script with "bad lua script for redis cluster …
@@ -63,7 +63,7 @@ pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b10
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
-    script!("acquire_several.lua", "9d30507850aa9d61a2c19acdbad73ccb25555999");
+    script!("acquire_several.lua", "3ba37affe073f87e591045b81cb0e1880068e7f6");
 /// [`SEAL`] for several keys.
 pub const SEAL_SEVERAL: Script =
     script!("seal_several.lua", "16003061287fc54ca798b6a96b5003895d13d881");
@@ -84,10 +84,10 @@ pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a70
 pub const SHARED: Script = script!("shared.lua", "7435cd2146dd03e5af9b9a4d47fd44aa883382a8");
 
 /// Replaces the value of a lock's key, to revoke the lock.
-pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af54eba3fea670");
+pub const REPLACE: Script = script!("replace.lua", "766db2f37742fb51f15e5e04604ef51907ab548a");
 
 /// Marks a job as done, and keeps that mark for a given time.
-pub const MARK: Script = script!("mark.lua", "9c731ed56b86abcd674466c0bfb23c59a547de6b");
+pub const MARK: Script = script!("mark.lua", "3fe4daf322fc8189843f78bb39808fb05c7e7239");
 
 /// [`RELEASE`], [`EXTEND`] and the usual cases of [`ACQUIRE`], for several locks at once.
 pub const BATCH: Script = script!("batch.lua", "c0292428917f0efa53a68e3b6b3f34608ce00025");
@@ -98,7 +98,7 @@ pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "e3e3cbbc1552e0f7b166a0304f396de47602318b");
 
 /// Reads the node lists that clients have registered, and registers one: see `lists.rs`.
-pub const LISTS: Script = script!("lists.lua", "18237212ffa2538435fe82e5a592f229da9918d8");
+pub const LISTS: Script = script!("lists.lua", "c346dfe47042dacc874b52d3aa5ff0aca62d0cdb");
 
 /// The scripts that clients need, with their names. [`BATCH`] is optional, so it stays out of this
 /// table, and out of the bundles of edge workers.

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use redlatch_core::wire::{Dialect, Form, Keys, KeysError, Wire};
+use redlatch_core::{Op, Token, Ttl};
 
 use crate::{TOKEN, acquire_fenced, seal};
 
@@ -174,7 +175,7 @@ fn limits_of_keys_are_kept_and_explained() {
         (
             &[b"stock", b"invoice"],
             KeysError::Slots { index: 1, slot: invoice, first: stock },
-            "give their names one hash tag, as in {order:7}:stock",
+            "the same hash tag as the first, a part in braces, as in {order:7}:stock",
         ),
     ];
     for (names, expected, help) in table {
@@ -185,5 +186,27 @@ fn limits_of_keys_are_kept_and_explained() {
     let fence = Keys::new(&[b"a}"]).unwrap().check_fence_keys().unwrap_err();
     for help in ["resource 1", "give it a hash tag", "lock it without a fence"] {
         assert!(fence.to_string().contains(help), "{fence}");
+    }
+}
+
+#[test]
+fn the_copy_of_a_mark_begins_with_the_name_of_its_run_and_shares_its_slot() {
+    let (token, ttl) = (Token::new([7; 16], 1), Ttl::from_millis(1_000).unwrap());
+    for (name, expected) in [
+        ("job@1", Some("job@1#done{job@1}")),
+        ("{a}:job@1", Some("{a}:job@1#done")),
+        ("{job@1}", Some("{job@1}#done")),
+        ("job", None),
+        ("a{b@1", None),
+        ("a{}b@1", None),
+    ] {
+        let wire = Wire::new(Keys::new(&[name.as_bytes()]).unwrap(), Dialect::SCRIPTS).unwrap();
+        let mut buffer = vec![0; wire.buffer_len()];
+        let mark = wire.encode(&Op::Mark { token, ttl, is_fill: false }, Form::Sha1, &mut buffer);
+        let mark = mark.unwrap();
+
+        let copy = (mark.as_slice()[2] == b"2").then_some(mark.as_slice()[4]);
+        assert_eq!(copy, expected.map(str::as_bytes));
+        assert!(copy.is_none_or(|copy| slot(copy) == slot(name.as_bytes())));
     }
 }

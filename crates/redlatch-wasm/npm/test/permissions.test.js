@@ -81,6 +81,18 @@ const uses = {
             await lockInNode(user);
         },
     },
+    "jobs on a server": {
+        server: async () => {
+            const cache = ["--maxmemory", "100mb", "--maxmemory-policy", "volatile-lru"];
+            return startRedis(await port(), cache, fromRoot("target/servers/redis/redis-server"));
+        },
+        async check({ client, admin }) {
+            const job = () => runOnce(client(), "report", 1, TTL, { wait: 0 }, () => {});
+            assert.equal((await job()).state, "ran");
+            assert.equal(await admin.del("job:report@1"), 1);
+            assert.equal((await job()).state, "done");
+        },
+    },
     semaphores: {
         async check({ client, ran }) {
             const take = () => new Semaphore(client(), "exports", 3).acquire(TTL);

@@ -244,7 +244,7 @@ test("once does not pause again if it is aborted while it reads the job", async 
     const rival = await spawn().redlatch.acquire("job@1", MINUTE);
     const controller = new AbortController();
     const fetch = (url, init) => {
-        if (init.body.includes("PTTL") && !init.body.includes("SET")) {
+        if (init.body.includes("HPTTL")) {
             freezeTime(t);
             controller.abort(new Error("stopped"));
         }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use redlatch_core::internal::NodeClock;
 use redlatch_core::internal::wire::{RELEASE, node_time};
 use redlatch_core::wire::{Answer, Args, Compare, Dialect, Form, Value, Wire, WireError};
-use redlatch_core::{CommandId, Hints, NodeSet, Op};
+use redlatch_core::{Command, CommandId, Hints, NodeSet, Op};
 use redlatch_types::Resources;
 
 use crate::clock;
@@ -26,6 +26,11 @@ pub(crate) struct LockContext {
     pub(crate) settings: Arc<ListRegistry>,
 }
 
+fn encode(wire: Wire<'_>, op: &Op) -> Result<redis::Cmd, NodeError> {
+    let mut buffer = vec![0; wire.buffer_len()];
+    Ok(command(&wire.encode(op, Form::Sha1, &mut buffer).map_err(NodeError::new)?))
+}
+
 impl LockContext {
     /// Returns a query about this lock, which `nodes` get.
     pub(crate) fn query(&self, nodes: NodeSet) -> Query {
@@ -40,9 +45,16 @@ impl LockContext {
 
     /// Encodes a command. Scripts are called by their SHA (`EVALSHA`).
     pub(crate) fn encode(&self, dialect: Dialect, op: &Op) -> Result<redis::Cmd, NodeError> {
-        let wire = self.wire(dialect).map_err(NodeError::new)?;
-        let mut buffer = vec![0; wire.buffer_len()];
-        Ok(command(&wire.encode(op, Form::Sha1, &mut buffer).map_err(NodeError::new)?))
+        encode(self.wire(dialect).map_err(NodeError::new)?, op)
+    }
+
+    /// As [`encode`](Self::encode), for a command of the lock's session.
+    pub(super) fn encode_command(
+        &self,
+        dialect: Dialect,
+        command: &Command,
+    ) -> Result<redis::Cmd, NodeError> {
+        encode(self.wire(dialect).map_err(NodeError::new)?.for_command(&command.id), &command.op)
     }
 
     /// Returns the wall clock time, corrected by the nodes' clocks.

@@ -70,7 +70,7 @@ async fn names_that_cannot_be_locked_are_refused_before_any_node_is_asked() {
     let nine: Vec<_> = (0..9).map(|i| format!("{{tag}}{i}")).collect();
     let none: Vec<&str> = Vec::new();
     let table: Vec<(Resources, &str)> = vec![
-        (["stock", "invoice"].into(), "give their names one hash tag, as in {order:7}:stock"),
+        (["stock", "invoice"].into(), "a part in braces, as in {order:7}:stock"),
         ([PAIR[0], PAIR[1], PAIR[0]].into(), "resource 3 was named before"),
         ("".into(), "0 bytes; it must have 1 to 1024"),
         (["{t}1", ""].into(), "the name of resource 2 has 0 bytes"),

@@ -80,7 +80,7 @@ impl Endpoint {
         for node in nodes {
             let (request, sent) = (self.next_id(), self.now);
             let round = request as u32;
-            let id = CommandId { token, sent, round, node, kind: Kind::Peek, joins: false };
+            let id = CommandId::new(token, sent, round, node, Kind::Peek);
             let deadline = sent.saturating_add(timeout);
             entry.queries.push((id, kind, deadline));
 

@@ -48,7 +48,7 @@ if not server then
 end
 -- A client that shares its connection cannot send INFO itself, which makes some proxies close it.
 local memory = tostring(redis.pcall('INFO', 'memory'))
-local policy = string.find(memory, '%smaxmemory:[1-9]') and string.match(memory, 'maxmemory_policy:(%S+)')
+local policy = not string.find(memory, '%smaxmemory:0') and string.match(memory, 'maxmemory_policy:(%S+)')
 local evicts = policy and policy ~= 'noeviction' and ' evicts=' .. policy or ''
 local answer = string.format('server=%s%s now=%d %s guard=%s%s',
   server, evicts, now, head, field('restart_guard_ms') or '', table.concat(lists))

@@ -19,7 +19,7 @@ const problems: { readonly [problem: number]: string } = {
     [Problem.NameReserved]: "must not begin with `redlatch:`, as the library's own keys do",
     [Problem.NameTwice]: "is named twice",
     [Problem.Slot]:
-        "is in another slot of a Redis Cluster than the first; give both one hash tag, as in {order:7}:stock and {order:7}:invoice",
+        "needs the same hash tag as the first, a part in braces, as in {order:7}:stock and {order:7}:invoice; that holds on every server, so that the lock would also fit into one slot of a cluster",
     [Problem.FenceSlot]:
         "has a closing brace but no hash tag: give it one, as in {order:7}:stock, take the brace out, or ask for no fence",
 };

@@ -81,9 +81,9 @@ export class MemoryNode implements Node {
 
         // Pass the reply through `asWinner` only if the `INSPECT` comes from a `once` call that has
         // failed to claim its job. The application's `inspect` runs the same script, and should see
-        // the real ttl. Tell the two apart by the number of keys: `once` sends one, whereas
-        // `inspect` also sends the fence key, unless the client is `plain`.
-        const isRival = sha1 === INSPECT && keys.length === 1 && this.#runs.has(key);
+        // the real ttl. Only `inspect` sends the fence key, unless the client is `plain`.
+        const hasFence = keys.some((key) => key.startsWith("redlatch:"));
+        const isRival = sha1 === INSPECT && !hasFence && this.#runs.has(key);
         return isRival ? asWinner(reply) : reply;
     }
 

@@ -187,6 +187,7 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
         |it| count(it, End::Ran) == 1 && count(it, End::Error) == 0;
     let with = |fault| Scenario { fault: Some(fault), ..RACE };
     let duplicate = Scenario { late_ms: 15_000, recover_after: RECOVERY, ..with(Fault::HangAtEnd) };
+    let evicted = Scenario { late_ms: 15_000, spread_ms: 3_000, ..with(Fault::Eviction) };
     let brief = Scenario { keep: Duration::from_secs(4), ..with(Fault::CutOff) };
     let alone = |fault| Scenario { nodes: 1, replicas: 1, ..with(fault) };
     for (scenario, is_right, bug) in [
@@ -199,6 +200,7 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
             fails_nowhere,
             Bug::NoPatience,
         ),
+        (evicted, fails_nowhere, Bug::IgnoresCopy),
         (duplicate, runs_once, Bug::FillsAfterMajority),
         (Scenario { replicas: 1, ..with(Fault::Revoked) }, |it| it.marks[0] < 2, Bug::FillsAtOnce),
         (with(Fault::LateMarks), |it| it.marks[1] == 0, Bug::FillsInScript),
@@ -308,6 +310,15 @@ fn a_replica_reports_an_outage_only_if_it_cannot_see_the_nodes() {
     for seed in seeds(SEEDS) {
         assert_eq!(dead.run(seed).outages, 0, "seed {seed}");
         assert_eq!(blind.run(seed).outages, RACE.replicas - 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_replica_that_may_not_wait_skips_a_job_whose_mark_was_evicted() {
+    let (fault, bug) = (Some(Fault::Eviction), Some(Bug::NoPatience));
+    let evicted = Scenario { replicas: 2, late_ms: 15_000, fault, bug, ..RACE };
+    for seed in seeds(SEEDS) {
+        assert_eq!(evicted.run(seed).ends, [End::Ran, End::Done], "seed {seed}");
     }
 }
 

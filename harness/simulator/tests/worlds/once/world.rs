@@ -84,6 +84,8 @@ pub(crate) enum Fault {
     Revoked,
     /// The winner's "done" marks reach the nodes long after `keep` has passed.
     LateMarks,
+    /// The nodes are full caches, and evict the mark just before each acquire.
+    Eviction,
     /// A tenth of the messages is lost.
     Loss,
 }
@@ -110,6 +112,8 @@ pub(crate) enum Bug {
     /// length of a claim. Otherwise they look like a claim in their last seconds, so other replicas
     /// wait for them to expire and run the job again.
     NoSurplus,
+    /// The extension of a claim does not look for the copy of a mark.
+    IgnoresCopy,
     /// A replica takes a winner's key for a sign of life.
     TrustsKey,
     /// A winner renews its lock only as other holders do.
@@ -174,6 +178,9 @@ impl Scenario {
             claimed_at: None,
             finished_at: None,
         };
+        if self.fault == Some(Fault::Eviction) {
+            world.nodes.iter_mut().for_each(Node::allow_eviction);
+        }
         if self.fault == Some(Fault::Leftover) {
             let key = Key { token: Token::new([7; 16], 1), expires_at: EPOCH_MS + 3_000_000 };
             world.nodes[1].set_key(NAME, Some(key));
@@ -556,8 +563,15 @@ impl World {
     }
 
     fn run_command(&mut self, replica: usize, Command { id, op, .. }: Command) {
+        let evicts = self.has_fault(Fault::Eviction) && op.takes_key();
+        let node = &mut self.nodes[id.node().index()];
+        if evicts && node.key(self.kernel.wall(), NAME).is_some_and(|key| key.token.is_done()) {
+            node.set_key(NAME, None);
+        }
+
+        let encoder = if self.has_bug(Bug::IgnoresCopy) { wire() } else { wire().for_command(&id) };
         let mut buffer = [0; 512];
-        let args = wire().encode(&op, Form::Sha1, &mut buffer).expect("a command");
+        let args = encoder.encode(&op, Form::Sha1, &mut buffer).expect("a command");
         let value = self.execute(replica, id.node(), args.as_slice());
         let answer = value.map(|value| lend(&value, |value| wire().decode(&op, value)));
         let reply = if let Some(Answer::Reply(it)) = answer { it } else { Reply::Unknown };

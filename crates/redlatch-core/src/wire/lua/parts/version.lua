@@ -4,4 +4,4 @@
 --
 -- It shares no variable with the including file.
 
-local _ = 'a07774de'
+local _ = '11cc9522'
