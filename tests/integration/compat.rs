@@ -352,6 +352,57 @@ async fn a_client_connects_again_when_its_server_is_demoted() {
 }
 
 /// Returns the problems of a client's nodes, without the advice to add more nodes.
+/// The test deletes the mark, as an eviction does. Its copy has no ttl, so Redis would spare it.
+#[tokio::test]
+#[ignore = "needs other versions of Redis, and Valkey"]
+async fn a_finished_job_outlasts_the_eviction_of_its_mark_if_the_server_can_keep_a_copy() {
+    const COPY: &str = "job@1#done{job@1}";
+    let mut protected = 0;
+    for program in programs() {
+        let server = RedisServer::builder().program(&program).without_scripts().start();
+        let redlatch = client_builder().node(server.url()).build().expect("a client");
+        let keep = || Options::new(FOREVER).node_timeout(PATIENCE);
+        let has_run = async || {
+            let output = redlatch.once("job", 1, keep(), async |_| Ok::<_, Error>(())).await;
+            output.expect("a healthy server").is_some()
+        };
+        let evict = || server.command(&["DEL", "job@1"]);
+
+        assert!(has_run().await);
+        assert_eq!(server.query::<i64>(&["PTTL", COPY]), -2, "{program:?} does not evict");
+        evict();
+
+        server.command(&["CONFIG", "SET", "maxmemory", "100mb"]);
+        server.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+        assert!(has_run().await);
+        if problems(&redlatch).await.iter().any(|it| it.kind() == "evicts_jobs") {
+            assert_eq!(server.query::<i64>(&["PTTL", COPY]), -2, "{program:?} has left a key");
+            continue;
+        }
+
+        protected += 1;
+        assert_eq!(server.query::<i64>(&["PTTL", COPY]), -1);
+        let left: [i64; 1] = server.query(&["HTTL", COPY, "FIELDS", "1", "mark"]);
+        assert!((1..=600).contains(&left[0]), "{left:?}");
+        let mark: String = server.query(&["GET", "job@1"]);
+
+        evict();
+        assert!(!has_run().await, "{program:?}");
+        assert_eq!(server.query::<String>(&["GET", "job@1"]), mark, "earlier releases see it too");
+        evict();
+        assert_eq!(redlatch.is_done("job", 1).await, Ok(true));
+        evict();
+        redlatch.revoke_now("job@1").await.expect("a revocation");
+
+        // This user has only the permissions of 0.2.0.
+        server.command(&["ACL", "SETUSER", "default", "-@hash", "-info"]);
+        assert!(has_run().await, "{program:?} has kept a revoked job");
+        assert!(!has_run().await);
+        assert_eq!(server.query::<i64>(&["PTTL", COPY]), -2);
+    }
+    assert!(protected >= 2, "the newest Redis and Valkey keep a copy");
+}
+
 async fn problems(redlatch: &Redlatch) -> Vec<Problem> {
     let diagnostics = redlatch.check_health(options()).await.expect("a report").diagnostics;
     diagnostics.into_iter().filter(|it| it.node.is_some()).map(|it| it.problem).collect()

@@ -68,6 +68,13 @@ pub enum Problem {
         /// Its `maxmemory-policy`.
         policy: String,
     },
+    /// The node may evict keys that expire, and cannot store the copy of a finished job's mark. So
+    /// the job can run again.
+    #[non_exhaustive]
+    EvictsJobs {
+        /// The node's error reply to a command for that copy.
+        error: String,
+    },
     /// The node has no append-only file, and there is no restart guard: after a crash it has
     /// forgotten locks.
     NotPersistent,
@@ -377,6 +384,11 @@ impl Problem {
                     "set `maxmemory-policy noeviction`, and use a separate server for locks",
                 )
             }
+            Self::EvictsJobs { error } => warning(
+                "evicts_jobs",
+                format!("may evict the mark of a finished job, which then runs again: {error}"),
+                "to keep a copy of each mark, use Redis 7.4 or Valkey 9, and give the user +hset +hget +hpexpire +hpttl",
+            ),
             Self::NotPersistent => warning(
                 "not_persistent",
                 "has no append-only file, and there is no restart guard: it forgets locks when it restarts"

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
+use redlatch_core::internal::names::COPY_FIELD;
 use redlatch_core::internal::wire::DECLARE_FRESH;
 use redlatch_core::wire::Dialect;
 use redlatch_core::{Config, Instant, Op, Proposal, Token, Ttl};
@@ -14,6 +15,7 @@ use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem, Property};
 use crate::engine::{ClientDialect, LockContext, unexpected};
 use crate::node::run_script;
+use crate::node::script::args;
 use crate::node::{
     Connection, ListRegistry, Node, NodeError, NodeErrorKind, ServerInfo, is_transport_error,
 };
@@ -88,14 +90,15 @@ struct CheckResults {
 struct Trial {
     context: Arc<LockContext>,
     token: Token,
+    has_fence: bool,
     has_restart_guard: bool,
 }
 
 impl Trial {
-    /// Returns a copy of this trial, with `-<number>` appended to the resource name.
-    fn numbered(&self, number: usize) -> Self {
+    /// Returns a copy of this trial, with `suffix` appended to the resource name.
+    fn with_suffix(&self, suffix: String) -> Self {
         let name = self.context.resources.names().next().unwrap_or_default();
-        let resources = Resources::from(format!("-{number}")).prefixed(name);
+        let resources = Resources::from(suffix).prefixed(name);
         let context = LockContext { resources, ..LockContext::clone(&self.context) };
         Self { context: Arc::new(context), ..*self }
     }
@@ -107,9 +110,10 @@ pub(crate) async fn check(
     nonce: [u8; 16],
     settings: Arc<ListRegistry>,
     config: Config,
+    has_fence: bool,
 ) -> HealthReport {
     let (nodes, has_restart_guard) = (context.nodes.clone(), settings.has_restart_guard());
-    let trial = Trial { context, token: Token::new(nonce, 1), has_restart_guard };
+    let trial = Trial { context, token: Token::new(nonce, 1), has_fence, has_restart_guard };
     let query = |node| run_checks(node, &trial);
     let audits = join_all(nodes.iter().map(|node| node.sentinel_problems(config.node_timeout())));
     let (results, differences, of_sentinels) =
@@ -268,6 +272,9 @@ impl Prober<'_> {
             obstacle.is_none() && matches!(trial.context.dialect, ClientDialect::Scripts(_));
         let mut problems = Vec::from_iter(obstacle);
         problems.extend(self.scripts_problem(trial).await);
+        if runs_scripts && info.evicts_only_keys_that_expire() {
+            problems.extend(self.copy_problem(trial).await?);
+        }
         if !trial.has_restart_guard && info.has_append_only_file() {
             problems.extend(self.sync_problem().await?);
         }
@@ -330,6 +337,13 @@ impl Prober<'_> {
     /// Acquires, extends and releases the trial lock with the commands that clients use. No other
     /// client knows its resource.
     async fn try_lock(&self, trial: &Trial) -> Result<(), NodeError> {
+        for command in self.lock_commands(trial)? {
+            run_script(self.node, &self.connection, command).await?;
+        }
+        Ok(())
+    }
+
+    fn lock_commands(&self, trial: &Trial) -> Result<Vec<redis::Cmd>, NodeError> {
         // Try without the restart guard, which would quarantine a node that is still fresh.
         let dialect = match trial.context.dialect.with(self.connection.compare) {
             Dialect::Scripts { .. } => {
@@ -338,17 +352,60 @@ impl Prober<'_> {
             plain @ Dialect::Plain { .. } => plain,
         };
         let proposal = Proposal::from_unix_micros(trial.context.wall_micros()).ok();
-        let proposal = proposal.filter(|_| matches!(dialect, Dialect::Scripts { .. }));
+        let proposal =
+            proposal.filter(|_| trial.has_fence && matches!(dialect, Dialect::Scripts { .. }));
         let (token, ttl) = (trial.token, |ttl| Ttl::new(ttl).map_err(NodeError::new));
         let ops = [
             Op::Acquire { token, ttl: ttl(TRIAL_TTL / 2)?, proposal },
             Op::Extend { token, ttl: ttl(TRIAL_TTL)? },
             Op::Release { token, position: None },
         ];
-        for op in &ops {
-            run_script(self.node, &self.connection, trial.context.encode(dialect, op)?).await?;
+        ops.iter().map(|op| trial.context.encode(dialect, op)).collect()
+    }
+
+    /// Explains why the ACL has denied a key of the trial lock. If that is the lock's own key, or a
+    /// name with a hash tag works, the user may have other names. Otherwise real locks fail too.
+    async fn key_problem(&self, trial: &Trial, error: &NodeError) -> Problem {
+        let resource = trial.context.resources.to_string();
+        let lock_key = trial.context.resources.names().next().unwrap_or_default();
+        let is_denied = async |key: &[u8]| {
+            let reply = self.send(redis::cmd("PTTL").arg(key).clone()).await;
+            matches!(reply, Ok(Err(error)) if error.code() == Some("NOPERM"))
+        };
+        let tagged = trial.with_suffix("{tag}".to_owned());
+        if is_denied(lock_key).await || self.try_lock(&tagged).await.is_ok() {
+            return Problem::NotTried { resource };
         }
-        Ok(())
+
+        let name = String::from_utf8_lossy(&lock_key[trial.context.key_prefix.len()..]);
+        let mut error = format!("{error}; the user lacks");
+        for command in self.lock_commands(trial).unwrap_or_default() {
+            for key in args(&command).into_iter().filter(|arg| arg.starts_with(b"redlatch:")) {
+                if is_denied(key).await {
+                    error.extend([" ~", &String::from_utf8_lossy(key).replace(&*name, "*")]);
+                }
+            }
+        }
+        Problem::RejectsLocks { error }
+    }
+
+    /// Tries the commands with which scripts keep the copy of a job's mark.
+    async fn copy_problem(&self, trial: &Trial) -> Result<Option<Problem>, NodeError> {
+        let key = trial.context.resources.names().next();
+        let mut failure = None;
+        for (name, args) in [
+            ("HPTTL", &["FIELDS", "1", COPY_FIELD][..]),
+            ("HGET", &[COPY_FIELD]),
+            ("HPEXPIRE", &["1", "FIELDS", "1", COPY_FIELD]),
+            ("HSET", &[COPY_FIELD, "1"]),
+            ("DEL", &[]),
+        ] {
+            failure = self.send(redis::cmd(name).arg(key).arg(args).clone()).await?.err();
+            if failure.is_some() {
+                break;
+            }
+        }
+        Ok(failure.map(|error| Problem::EvictsJobs { error: NodeError::from(error).to_string() }))
     }
 
     /// Tries a lock on every server of the node. `servers` is their number, which exceeds 1 for a
@@ -359,8 +416,9 @@ impl Prober<'_> {
             return Ok(());
         }
 
-        let trials: Vec<_> =
-            (1..servers * TRIALS_PER_PRIMARY).map(|it| trial.numbered(it)).collect();
+        let trials: Vec<_> = (1..servers * TRIALS_PER_PRIMARY)
+            .map(|it| trial.with_suffix(format!("-{it}")))
+            .collect();
         join_all(trials.iter().map(|it| self.try_lock(it))).await.into_iter().collect()
     }
 
@@ -402,10 +460,9 @@ impl Prober<'_> {
             // command. See `getAclErrorMessage` in `acl.c` of Redis 7.2.4.
             let names_key = error.text.contains("key") && !error.text.contains(" to run ");
             let is_about_key = error.text.starts_with("NOPERM") && names_key;
-            let error = error.to_string();
             return Some(match is_about_key {
-                true => Problem::NotTried { resource: trial.context.resources.to_string() },
-                false => Problem::RejectsLocks { error },
+                true => self.key_problem(trial, &error).await,
+                false => Problem::RejectsLocks { error: error.to_string() },
             });
         }
         if !trial.has_restart_guard {

@@ -350,7 +350,8 @@ async fn the_doctor_reads_the_settings_of_each_server_of_a_cluster() {
 
     servers[1].command(&["CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "volatile-lru"]);
     servers[2].command(&["CONFIG", "SET", "appendfsync", "everysec"]);
-    assert_eq!(problems(&redlatch).await, ["evicts", "syncs_later", "one_node"]);
+    servers.command(&["ACL", "SETUSER", "default", "-hset"]);
+    assert_eq!(problems(&redlatch).await, ["evicts", "evicts_jobs", "syncs_later", "one_node"]);
 }
 
 #[tokio::test]

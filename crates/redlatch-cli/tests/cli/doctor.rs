@@ -158,6 +158,7 @@ fn a_node_that_syncs_after_it_answers_is_found_unless_there_is_a_restart_guard()
 #[test]
 fn a_node_that_may_evict_our_keys_is_found() {
     let server = safe();
+    server.command(&["ACL", "SETUSER", "default", "-hset"]);
     let policies = [
         "allkeys-lru",
         "allkeys-lfu",
@@ -170,7 +171,9 @@ fn a_node_that_may_evict_our_keys_is_found() {
     for policy in policies {
         server.command(&["CONFIG", "SET", "maxmemory", "100mb"]);
         server.command(&["CONFIG", "SET", "maxmemory-policy", policy]);
-        let ended = assert_found(&server, &server.url(), &[], &["evicts"]);
+        let found = ["evicts", "evicts_jobs"];
+        let found = if policy.starts_with("volatile") { &found } else { &found[..1] };
+        let ended = assert_found(&server, &server.url(), &[], found);
         assert!(ended.stdout.contains(policy), "{ended:?}");
         // The policy only matters if `maxmemory` is set.
         server.command(&["CONFIG", "SET", "maxmemory", "0"]);
@@ -179,6 +182,26 @@ fn a_node_that_may_evict_our_keys_is_found() {
     server.command(&["CONFIG", "SET", "maxmemory", "100mb"]);
     server.command(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]);
     assert_found(&server, &server.url(), &[], &[]);
+}
+
+#[test]
+fn a_user_who_has_only_the_keys_of_its_prefix_learns_what_it_lacks() {
+    let server = safe();
+    server.command(&["ACL", "SETUSER", "a", "on", ">x", "~lock:*", "&*", "+@all"]);
+    let url = [server.url().replace("//", "//a:x@")];
+
+    let ended = run_doctor(&url, &["--key-prefix", "lock:"]).with_code(1);
+    let lacks = "lacks ~redlatch:fence:{lock:*} ~redlatch:queue:{lock:*}";
+    assert!(ended.stdout.contains(lacks), "{ended:?}");
+
+    // That is enough for names with a hash tag.
+    server.command(&["ACL", "SETUSER", "a", "~redlatch:fence:lock:*", "~redlatch:queue:lock:*"]);
+    let ended = run_doctor(&url, &["--key-prefix", "lock:"]);
+    assert!(!ended.stdout.contains("rejects_locks"), "{ended:?}");
+
+    // Without the prefix, the doctor cannot know which names the user may lock.
+    let ended = run_doctor(&url, &[]);
+    assert!(kinds(&ended, &server.addr().to_string()).contains(&"not_tried".to_owned()));
 }
 
 // Servers.

@@ -108,6 +108,12 @@ impl ServerInfo {
         self.servers.iter().any(|it| it.replica().is_some())
     }
 
+    pub(crate) fn evicts_only_keys_that_expire(&self) -> bool {
+        let mut problems = self.servers.iter().filter_map(Server::eviction);
+        problems
+            .any(|it| matches!(it, Problem::Evicts { policy } if policy.starts_with("volatile")))
+    }
+
     pub(crate) fn is_cluster(&self) -> bool {
         self.servers.iter().any(|it| it.has_mode("cluster"))
     }
@@ -223,7 +229,7 @@ impl Server {
             (Property::Identity, self.run_id().is_some()),
             (Property::Version, self.product().is_some()),
             (Property::Replication, field(&self.replication, "role:").is_some()),
-            (Property::Eviction, memory.0 == Some("0") || memory.0.and(memory.1).is_some()),
+            (Property::Eviction, memory.0 == Some("0") || memory.1.is_some()),
             (Property::Persistence, has_restart_guard || self.has_append_only_file().is_some()),
         ];
         let missing = reported.into_iter().filter(|(_, is_reported)| !is_reported);
@@ -247,8 +253,8 @@ impl Server {
     /// all our keys have a ttl, except for the restart guard's marker.
     fn eviction(&self) -> Option<Problem> {
         let policy = field(&self.memory, "maxmemory_policy:")?;
-        let limit = field(&self.memory, "maxmemory:")?;
-        let may_evict = limit != "0" && policy != "noeviction";
+        // Redis Cloud has a limit, but does not show it.
+        let may_evict = field(&self.memory, "maxmemory:") != Some("0") && policy != "noeviction";
         may_evict.then(|| Problem::Evicts { policy: redact(policy) })
     }
 
