@@ -25,7 +25,9 @@ mod status;
 mod supervisor;
 mod usage;
 
+use std::io;
 use std::process::ExitCode;
+use std::thread;
 use std::time::Duration;
 
 use crate::args::{Command, Verbosity};
@@ -99,17 +101,30 @@ fn block_on(task: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, F
         Failure::new(Exit::Internal, format!("cannot start the event loop: {error}"))
     })?;
 
+    // The client needs a thread, and another for lookups and diagnostics. tokio would panic.
+    try_threads(2).map_err(|error| {
+        Failure::new(Exit::Internal, format!("cannot start the threads of the client: {error}"))
+    })?;
+
     let result = runtime.block_on(task);
 
     // The client reports diagnostics in `spawn_blocking`, and a shutdown drops the tasks that have
     // not started. They start in order, so all of them have started once this one has run.
-    drop(runtime.block_on(runtime.spawn_blocking(|| ())));
+    if try_threads(1).is_ok() {
+        drop(runtime.block_on(runtime.spawn_blocking(|| ())));
+    }
 
     // Wait only briefly for those tasks. tokio also resolves host names in `spawn_blocking`, so a
     // hung DNS lookup would keep the CLI from exiting. See `Runtime::shutdown_timeout` in tokio
     // 1.54.
     runtime.shutdown_timeout(MAX_DIAGNOSTICS_WAIT);
     result
+}
+
+/// Fails unless `count` further threads can run concurrently.
+fn try_threads(count: usize) -> io::Result<()> {
+    let Some(others) = count.checked_sub(1) else { return Ok(()) };
+    thread::Builder::new().spawn(move || try_threads(others))?.join().unwrap_or(Ok(()))
 }
 
 impl Command {

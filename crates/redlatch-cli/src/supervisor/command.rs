@@ -2,13 +2,14 @@
 //!
 //! Two helper processes ensure that. The *launcher* asks Linux to kill it when redlatch dies, and
 //! then execs the command. The *watchdog* waits for redlatch to die, and then kills the command's
-//! process group, and the daemons of a service, or for which redlatch is waiting.
+//! descendants. They are orphans by then, so it finds them by a variable of their environment, and
+//! by their process groups.
 //!
 //! Both helpers have to run our code, and running code between fork and exec requires `unsafe`. So
 //! redlatch re-executes itself, with an `argv[0]` that selects the helper. That needs
 //! `/proc/self/exe`, so without `/proc` the command is started directly, with no helpers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
@@ -29,6 +30,9 @@ const LAUNCHER: &str = "redlatch (about to run)";
 const WATCHDOG: &str = "redlatch (watchdog)";
 /// The path of the running executable, valid even if its file was replaced. Linux only.
 const CURRENT_EXECUTABLE: &str = "/proc/self/exe";
+
+/// The variable that tells the watchdog which processes descend from its command.
+const SUPERVISOR_VARIABLE: &str = "REDLATCH_SUPERVISOR";
 
 /// Changes to the environment. `None` removes a variable.
 pub(crate) type Environment<'a> = [(&'a str, Option<OsString>)];
@@ -53,7 +57,7 @@ pub(super) fn start(
         }
         None => Command::new(program),
     };
-    command.args(args);
+    command.args(args).env(SUPERVISOR_VARIABLE, supervisor_id());
 
     for (name, value) in environment {
         match value {
@@ -69,7 +73,12 @@ pub(super) fn start(
     Ok(Pid::from_child(&child))
 }
 
-/// A process that kills the command and its process group if redlatch dies.
+/// Returns a value that no other process of this machine has had since its boot.
+fn supervisor_id() -> String {
+    format!("{}-{}", getpid(), Process::current().map_or(0, |process| process.start_time))
+}
+
+/// A process that kills the command and its descendants if redlatch dies.
 ///
 /// The launcher's parent-death signal is not enough. It kills only the command and not its process
 /// group, and Linux clears it when the command changes its user. In both cases, processes would
@@ -84,6 +93,7 @@ impl Watchdog {
     /// Starts a watchdog for `command`. Returns `None` if that fails; the command runs regardless.
     pub(super) fn start(command: Pid) -> Option<Self> {
         let mut watchdog = helper_command(WATCHDOG, command)?;
+        watchdog.arg(format!("{SUPERVISOR_VARIABLE}={}", supervisor_id()));
         // The watchdog detects redlatch's death as EOF on this pipe. The watchdog gets its own
         // process group, so that a signal to redlatch's group does not kill both processes.
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
@@ -139,6 +149,7 @@ pub(crate) fn act_as_helper() -> Option<ExitCode> {
 
     if name == WATCHDOG {
         run_watchdog(pid);
+        kill_all_with(args.next()?.to_str()?);
         return Some(ExitCode::SUCCESS);
     }
 
@@ -197,6 +208,26 @@ fn run_watchdog(command: Pid) {
         // so only `kill_process` reaches it.
         let _gone = kill_process_group(command, Signal::KILL);
         let _gone = kill_process(command, Signal::KILL);
+    }
+}
+
+/// Kills each process that has this `variable`, and the group that it leads, whose other processes
+/// may have cleared their environment. Repeats that for any process that has forked meanwhile.
+fn kill_all_with(variable: &str) {
+    let mut killed = HashSet::new();
+    loop {
+        let count = killed.len();
+        // Spare the watchdog of a nested redlatch, which has to kill the processes of its own.
+        let is_work =
+            |it: &Process| it.lists("environ", variable) && !it.lists("cmdline", WATCHDOG);
+        for Process { pid, .. } in Process::all().filter(is_work) {
+            let _leads_none = kill_process_group(pid, Signal::KILL);
+            let _gone = kill_process(pid, Signal::KILL);
+            killed.insert(pid);
+        }
+        if killed.len() == count {
+            return;
+        }
     }
 }
 

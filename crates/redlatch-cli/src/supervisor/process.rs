@@ -64,8 +64,14 @@ impl Process {
         self.pid == other.pid && self.start_time == other.start_time
     }
 
+    /// Returns `true` if the process's `environ` or `cmdline` has this entry, and we may read it.
+    pub(super) fn lists(&self, file: &str, entry: &str) -> bool {
+        let entries = fs::read(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
+        entries.split(|byte| *byte == 0).any(|it| it == entry.as_bytes())
+    }
+
     /// Lists all processes, skipping entries that cannot be read or whose name is not a pid.
-    fn all() -> impl Iterator<Item = Self> {
+    pub(super) fn all() -> impl Iterator<Item = Self> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         entries.filter_map(|entry| {
             let number = entry.file_name().to_str()?.parse().ok()?;

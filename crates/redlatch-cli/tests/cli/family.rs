@@ -136,13 +136,26 @@ mod on_linux {
     #[test]
     fn the_workers_die_with_redlatch() {
         let cluster = Cluster::start(1);
-        let mut running = start_script(&cluster, &["run", "job"], "sleep 600 & echo $!; wait");
-        let worker = next_pid(&mut running);
-        let children = format!("/proc/{0}/task/{0}/children", running.pid());
-        let count = |children: String| children.split_whitespace().count();
-        eventually("the watchdog runs", || fs::read_to_string(&children).map_or(2, count) == 2);
-        running.signal(Signal::KILL);
-        eventually("the worker has ended", || !is_running(worker));
+        let nested = format!("'{REDLATCH}' run -n {} inner -- timeout 600", cluster[0].url());
+        let wrappers = ["", "env -i", "timeout 600", "timeout 600 env -i", "setsid -w", &nested];
+        for (index, wrapper) in wrappers.iter().enumerate() {
+            let script = format!("{wrapper} sh -c 'echo $$; exec sleep 600'; true");
+            let mut running = start_script(&cluster, &["run", &format!("job{index}")], &script);
+            let worker = next_pid(&mut running);
+            let children = format!("/proc/{0}/task/{0}/children", running.pid());
+            let count = |children: String| children.split_whitespace().count();
+            eventually("the watchdog runs", || fs::read_to_string(&children).map_or(2, count) == 2);
+            running.signal(Signal::KILL);
+            eventually(&format!("the worker below `{wrapper}` has ended"), || !is_running(worker));
+        }
+    }
+
+    #[test]
+    fn without_room_for_a_thread_the_error_names_that() {
+        // No thread can have a stack of this size. A limit on processes would not bind root.
+        let mut command = redlatch(&Cluster::start(1).urls(), ["run", "job", "--", "true"]);
+        command.env("RUST_MIN_STACK", (1_u64 << 60).to_string());
+        ended(command).with_code(70).assert_stderr_contains("cannot start the thread");
     }
 
     #[test]

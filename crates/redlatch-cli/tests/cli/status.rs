@@ -87,7 +87,7 @@ fn the_example_in_the_help_tells_free_from_unknown() {
     let script = format!("PATH={folder}:$PATH\n{example}");
     let says = || ended(program("sh", &nodes, ["-c", &script])).stdout;
     assert!(says().ends_with("\nfree\n"), "{}", says());
-    run(&nodes, ["acquire", "report"]).with_code(0);
+    run(&nodes, ["acquire", "--key-prefix", "lock:", "report"]).with_code(0);
     assert!(says().ends_with("\nheld\n"), "{}", says());
     cluster[0].kill();
     cluster[1].kill();

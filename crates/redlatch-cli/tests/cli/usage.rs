@@ -103,10 +103,14 @@ fn the_help_has_the_codes_an_example_and_short_lines() {
     }
     let short = run(&[], ["-h"]).with_code(0).stdout;
     let (start, _) = short.split_once("Usage:").expect("the usage");
-    assert!(start.contains("\n  redlatch run nightly-report -- ./report.sh\n"), "{short}");
+    assert!(
+        start.contains("\n  redlatch run --key-prefix lock: nightly-report -- ./report.sh\n"),
+        "{short}"
+    );
     let run_help = run(&[], ["run", "--help"]).with_code(0).stdout;
     assert!(
-        run_help.contains("redlatch run --wait 1m nightly-report -- ./report.sh"),
+        run_help
+            .contains("redlatch run --key-prefix lock: --wait 1m nightly-report -- ./report.sh"),
         "{run_help}"
     );
     assert!(run_help.contains("REDLATCH_FENCE"), "{run_help}");
