@@ -514,3 +514,23 @@ for (const kind of ["lock", "permit"]) {
         assert.ok(seconds > 3470 && requests <= 1.2 * seconds + 45, `${requests} requests in ${seconds} s`);
     });
 }
+
+simulated("work that ignores its loss is reported after 10 s, which ends `lead`", async (t) => {
+    const { mock } = t.mock.method(process, "emitWarning", () => {});
+    const client = service(nodesOf({ nodes: 1 }));
+    const limited = { renewUpTo: 20_000 };
+    let lostAt;
+    const work = (ms) => (signal) => {
+        signal.addEventListener("abort", () => (lostAt = world.now));
+        return sleep(ms);
+    };
+
+    await assert.rejects(lead(client, "leader", 10_000, limited, work(50_000)), { name: "RedlatchError", message: /10 s later its work still runs/ });
+    assert.ok(world.now - lostAt >= 10_000 && world.now - lostAt < 10_100, `${world.now - lostAt} ms`);
+    await assert.rejects(client.using("brief", 10_000, limited, work(25_000)), { name: "LostError" });
+    assert.equal(mock.callCount(), 0);
+
+    await assert.rejects(client.using("report", 10_000, limited, work(HOUR / 2)), { name: "LostError" });
+    await assert.rejects(once(client, "job", 1, 10_000, limited, work(HOUR / 2)), { name: "LostError" });
+    assert.deepEqual(mock.calls.map((call) => /work still runs/.test(call.arguments[0])), [true, true]);
+});

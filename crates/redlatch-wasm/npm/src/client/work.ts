@@ -1,12 +1,17 @@
 // Runs the application's work under a lock.
 import { expectRelease } from "#batch";
 import { ignore, onAbort } from "../base/abort.js";
-import { InvalidRequestError } from "../base/error.js";
+import { type Timer, keepProcess } from "../base/clock.js";
+import { InvalidRequestError, type LostError, RedlatchError } from "../base/error.js";
+import { warn } from "../base/events.js";
 import { recall } from "../base/invocation.js";
 import type { Signal } from "../base/node.js";
 import { type JobOptions, type LockOptions, lacksWaitUntil } from "../base/options.js";
 import { keepAlive } from "../lock/lifetime.js";
 import type { Lock } from "../lock/lock.js";
+
+/** How long work may take to stop after its lock is lost, in seconds: the CLI's `--grace`. */
+const MAX_STOP = 10;
 
 /** Work that needs a lock. */
 export type Work<T> = (signal: Signal, lock: Lock) => Promise<T> | T;
@@ -78,7 +83,12 @@ export async function runWork<T>(
     };
 
     const forgetSignal = onAbort(signal, () => abort(signal?.reason));
-    lock.hold.onLost(abort);
+    let isWorking = true;
+    let overdue: Timer | undefined;
+    lock.hold.onLost((loss) => {
+        if (isWorking) overdue = watchStop(lock, loss);
+        abort(loss);
+    });
 
     // Reading `aborted` checks the clock, which aborts the signal if the lease has ended.
     Object.defineProperty(workSignal, "aborted", {
@@ -100,9 +110,22 @@ export async function runWork<T>(
         if (loss) throw loss;
         return output;
     } finally {
+        isWorking = false;
+        clearTimeout(overdue);
         forgetSignal();
         recall(lock.hold.sender.invocation);
     }
+}
+
+/** Starts the timer that reports work which goes on after this `loss`. */
+function watchStop({ hold }: Lock, loss: LostError): Timer {
+    const timer = hold.context.platform.wakeAfter(1000 * MAX_STOP, () => {
+        const message = `${loss.message}; ${MAX_STOP} s later its work still runs, perhaps beside the next holder, and has to stop when its \`signal\` aborts`;
+        if (hold.onStuck) hold.onStuck(Object.assign(new RedlatchError(message), { cause: loss }));
+        else warn(`redlatch: ${message}`);
+    });
+    keepProcess(timer, false);
+    return timer;
 }
 
 /**

@@ -16,8 +16,9 @@ import { FOREVER, failureOf, pause } from "./shared.js";
  * Aborting the `signal` of the options lets the next candidate lead immediately.
  *
  * Rejects if `work` throws while the lock is still held, if the options can never work, or if the
- * nodes keep rejecting the client's password or ACL permissions for 5 s. Everything else, such as
- * an outage, ends the leadership but not the candidacy.
+ * nodes keep rejecting the client's password or ACL permissions for 5 s. Also rejects, with a plain
+ * `RedlatchError`, if `work` still runs 10 s after a loss. Only the end of the process can stop
+ * such work. Everything else, such as an outage, ends the leadership but not the candidacy.
  */
 export async function lead<T>(
     redlatch: Client,
@@ -32,13 +33,21 @@ export async function lead<T>(
     let denials = 0;
     while (!signal?.aborted) {
         let lock: Lock | undefined;
+        let stuck: Error | undefined;
         try {
             const lockOptions = { ...options, wait, renewUpTo };
             return await redlatch.using(role, ttl, lockOptions, (signal, held) => {
                 lock = held;
-                return work(signal, held);
+                const overdue = new Promise<never>((_, reject) => {
+                    held.hold.onStuck = (error) => {
+                        stuck = error;
+                        reject(error);
+                    };
+                });
+                return Promise.race([work(signal, held), overdue]);
             });
         } catch (error) {
+            if (stuck) throw stuck;
             if (signal?.aborted) break;
             // Rethrow an error of the work, unless the lock was lost. After a loss, campaign again
             // whatever the work threw.
