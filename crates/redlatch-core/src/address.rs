@@ -278,7 +278,7 @@ impl<'a> Url<'a> {
         let in_query = self.first("db").or_else(|| self.first("database"));
         let used = in_query.filter(|it| !it.is_empty()).map_or(Ok(in_path), number)?;
 
-        let parameters = self.query.iter().filter(|(key, _)| matches!(*key, "db" | "database"));
+        let parameters = self.query.iter().filter(|(key, _)| names_database(key));
         let mut named = parameters.map(|(_, value)| *value).chain([path]);
         let do_agree = named.all(|it| it.is_empty() || it.parse() == Ok(used));
         if do_agree { Ok(used) } else { Err(Error::TwoDatabases(TwoDatabases { used })) }
@@ -363,12 +363,18 @@ impl<'a> Url<'a> {
     /// Returns `true` if this parameter has an effect.
     fn uses(&self, pair: &(&str, &str)) -> bool {
         match pair.0 {
-            "db" | "database" | "protocol" => true,
+            key if key == "protocol" || names_database(key) => true,
             "user" | "pass" => self.form == Form::Socket,
             "sentinel_username" | "sentinel_password" => self.form == Form::Sentinels,
             _ => self.tls_parameter(pair).is_some(),
         }
     }
+}
+
+/// Returns `true` if some library takes the database from this parameter, as Symfony does from
+/// `dbindex`.
+fn names_database(key: &str) -> bool {
+    ["db", "database", "dbindex"].iter().any(|name| key.eq_ignore_ascii_case(name))
 }
 
 /// Undoes percent-encoding. A `%` without two digits stands for itself.

@@ -66,7 +66,7 @@ pub const WORKER_SHORT_TIMEOUT: &str =
 /// An address names two different databases. Redis libraries disagree on which of them counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TwoDatabases {
-    /// The database that has the locks of 0.1.10, which accepted such an address.
+    /// The database that has the locks of the versions that accepted such an address.
     pub used: u32,
 }
 
@@ -74,14 +74,16 @@ impl fmt::Display for TwoDatabases {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "names two databases; Redlatch 0.1.10 used database {}, so keep only that one, because \
-             another would move your locks (unless they come from ioredis or node-redis, which \
-             prefer the path)",
+            "names two databases, or one in a parameter such as `dbindex`; earlier versions used \
+             database {}, so keep only that one, because another would move your locks (unless \
+             they come from ioredis or node-redis, which prefer the path)",
             self.used
         )
     }
 }
 
+/// The hint for a server that accepts a connection, but does not reply.
+pub const CHECK_SERVER: &str = "the server may hang, or be overloaded";
 /// The hint for a failed connection through a Cloudflare Worker's binding.
 pub const CHECK_BINDING: &str =
     "check that the binding carries TCP to this host, and to a port without TLS";

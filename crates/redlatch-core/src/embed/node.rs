@@ -246,7 +246,9 @@ mod tests {
     #[test]
     fn an_endpoint_refuses_two_databases_as_the_table_says() {
         let rows = TABLE.lines().filter_map(|row| row.split_once(" | ! "));
-        let is_for_endpoints = |url: &str| !url.contains("database=") && !url.contains("+sentinel");
+        let is_for_endpoints = |url: &str| {
+            !["database=", "dbindex=", "DB=", "+sentinel"].iter().any(|part| url.contains(part))
+        };
 
         for (url, words) in rows.filter(|(url, it)| it.contains("0.1.10") && is_for_endpoints(url))
         {

@@ -42,7 +42,8 @@ pub(crate) fn source() -> String {
             WRONG_TYPE;
         restarts: VETO_ADVICE VETO_TEXT;
         recipes: NOT_SHARED QUOTA_WORDS;
-        connecting: CHECK_NAME CHECK_NETWORK CONNECTION_STRING OMIT_USER TRY_TLS TRY_WITHOUT_TLS
+        connecting: CHECK_NAME CHECK_NETWORK CHECK_SERVER CONNECTION_STRING OMIT_USER
+            TRY_TLS TRY_WITHOUT_TLS
             TURNS_TLS_ON USE_SENTINELS WITHOUT_TLS WORKER_CLUSTER WORKER_HELD_IDLE WORKER_IDLE
             INFO_PAUSE WORKER_SERVERS
             WORKER_HANDSHAKES WORKER_INVOCATIONS WORKER_MAX_PAUSE WORKER_MIN_PAUSE WORKER_NETWORK
@@ -70,6 +71,7 @@ pub(crate) fn source() -> String {
         ("LISTS_TIMEOUT", lists::TIMEOUT.literal()),
         ("LISTS_GRACE", lists::GRACE.literal()),
         ("RESTART_GRACE", restarts::GRACE.literal()),
+        ("NO_SIGN_OF_LIFE", (once::Obstacle::NoSignOfLife as usize).literal()),
         ("BATCH_TEXT", wire::BATCH.text.literal()),
         ("BATCH_KINDS", batch::KINDS.literal()),
     ];

@@ -167,33 +167,36 @@ for (const [kind, create] of Object.entries(nodes)) {
 const databaseIn = (info) => / db=(\d+) /.exec(info)[1];
 const databaseOf = async (t, node) => databaseIn(await node.send(["CLIENT", "INFO"], { signal: t.signal }));
 
+/** A refusal names the database in which the library would have locked. */
+const asRefusal = (text) => (/ignores that, so Redlatch 0.2.0 locked in database [01];/.test(text) ? "an error" : text);
+const orRefusal = (database) => database.catch((error) => asRefusal(error.message));
+
 function databasesInIoredis(t, address, db) {
-    return Promise.all([Redis4, Redis5, Redis].map((Kind) => {
+    return Promise.all([Redis4, Redis5, Redis].map(async (Kind) => {
         const redis = new Kind(address, { db });
         t.after(() => redis.disconnect());
         return databaseOf(t, ioredis(redis));
-    }));
+    }).map(orRefusal));
 }
 
 function databasesInNodeRedis(t, address, database) {
     const open = (library) => nodeRedisOf("client", library, { url: address, database })(t);
-    return Promise.all([redis4, redis5, redis6].map((library) => open(library).then((node) => databaseOf(t, node))));
+    return Promise.all([redis4, redis5, redis6].map((library) => open(library).then((node) => databaseOf(t, node))).map(orRefusal));
 }
 
 async function databaseInBun(address) {
     const { code, out, log } = await run(bun(), ["-e", `
         const client = new Bun.RedisClient("${address}");
-        console.log(await require("redlatch").bunRedis(client).send(["CLIENT", "INFO"]));
+        console.log(await require("redlatch").bunRedis(client, { url: "${address}" }).send(["CLIENT", "INFO"]));
         client.close();
     `]);
-    assert.equal(code, 0, log);
-    return databaseIn(out);
+    return code === 0 ? databaseIn(out) : asRefusal(log);
 }
 
 test("each library reads the database of an address as the manual says", async (t) => {
     const page = readFileSync(fromRoot("docs/node-services.md"), "utf8");
     const rows = [...page.matchAll(/^\| `([/?].*)` \| (.*) \| (.*) \| (.*) \|$/gm)];
-    assert.equal(rows.length, 4);
+    assert.equal(rows.length, 5);
 
     for (const [, form, ours, inIoredis, inOthers] of rows) {
         const address = url(server) + form;
@@ -207,7 +210,16 @@ test("each library reads the database of an address as the manual says", async (
         assert.deepEqual([...(await databasesInNodeRedis(t, address)), await databaseInBun(address)], Array(4).fill(inOthers), form);
     }
 
-    assert.equal(await databaseInBun(`redis+unix://${socket}?db=3`), "0");
+    assert.equal(await databaseInBun(`redis+unix://${socket}?db=3`), "an error");
+    const inCluster = `${url(server)}/3`;
+    assert.throws(() => ioredis(new Cluster([inCluster], { lazyConnect: true })), /names database 3/);
+    assert.throws(() => ioredis(new Cluster([{ port: server.port, db: 3 }], { lazyConnect: true })), /names database 3/);
+    ioredis(new Cluster([inCluster], { lazyConnect: true, redisOptions: { db: 3 } }));
+    for (const library of [redis5, redis6]) {
+        assert.throws(() => nodeRedis(library.createCluster({ rootNodes: [{ url: inCluster }] })), /names database 3/);
+        nodeRedis(library.createCluster({ rootNodes: [{ url: inCluster }], defaults: { database: 3 } }));
+        nodeRedis(library.createCluster({ rootNodes: [{ url: inCluster }], defaults: { url: inCluster } }));
+    }
     for (const databasesIn of [databasesInIoredis, databasesInNodeRedis]) {
         assert.deepEqual(await databasesIn(t, `${url(server)}/1`, 3), ["1", "1", "1"]);
     }

@@ -354,7 +354,7 @@ function testLocks(site) {
             options: { wait: 0, nodeTimeout: inRust ? 500 : 2000 },
             call: { nodeTimeout: 2300 },
         };
-        assert.match(await lock(input), /waiting for the login/);
+        assert.match(await lock(input), /waiting for its first reply \(the server may hang/);
 
         // A release on a later connection would overtake its acquire.
         for (const route of routes.toReversed()) {
@@ -443,7 +443,10 @@ function testSettings(site) {
                 /certificate for this name/,
             ],
             [{ address: `redis://:sesame@${HOST}:${server.tlsPort}` }, /use rediss:/],
-            [{ address: `redis://${silent}`, options: { nodeTimeout: 1000 } }, /waiting for the/],
+            [
+                { address: `redis://${silent}`, options: { nodeTimeout: 1000 } },
+                /waiting for its first reply.*rediss:/,
+            ],
             [{ address: `redis://:sesame2@${HOST}:${server.port}` }, /WRONGPASS/],
             [
                 { address: `redis://:sesame@${HOST}:${server.port}/99` },

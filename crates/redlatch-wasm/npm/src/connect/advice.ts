@@ -3,6 +3,7 @@ import {
     CHECK_BINDING,
     CHECK_NAME,
     CHECK_NETWORK,
+    CHECK_SERVER,
     CLOSED_HANDSHAKE,
     OMIT_USER,
     TRY_TLS,
@@ -33,6 +34,8 @@ export interface Access {
     readonly database: number;
     readonly hasSentinels: boolean;
     readonly isInWorker?: boolean;
+    /** Whether the isolate has had a reply from this address, so that TLS cannot be the cause. */
+    readonly hasReplied?: boolean;
     readonly binding?: TcpBinding | undefined;
 }
 
@@ -88,6 +91,11 @@ function awaited(step: Step, access: Access): string {
         case "credentials":
             return "`credentials`";
         case "login":
+            // A Worker sends its first command with the login, if it has one at all.
+            if (access.isInWorker) {
+                const tls = access.tls || access.hasReplied ? "" : `; ${otherScheme(access)}`;
+                return `its first reply (${CHECK_SERVER}${tls})`;
+            }
             return access.tls ? "the login" : `the login (${otherScheme(access)})`;
     }
 }

@@ -294,6 +294,9 @@ function withDots(host: string): string {
     return `::ffff:${numbers.flatMap((number) => [number >> 8, number & 255]).join(".")}`;
 }
 
+/** The parameters from which some library takes the database, as Symfony does from `dbindex`. */
+const NAMES_DATABASE = /^(db|database|dbindex)$/i;
+
 /** Returns the database number, which the path or the query may name. */
 function databaseOf(parts: Parts, path: string): number {
     const inPath = path.replace(/^\/+/, "");
@@ -304,20 +307,20 @@ function databaseOf(parts: Parts, path: string): number {
     }
 
     const database = Number(inQuery || inPath);
-    const parameters = parts.query.filter(([key]) => key === "db" || key === "database");
+    const parameters = parts.query.filter(([key]) => NAMES_DATABASE.test(key));
     const named = [inPath, ...parameters.map(([, value]) => value)].filter(Boolean);
     if (!named.every((text) => isNumber(text) && Number(text) === database)) {
         throw new Error(
-            `it names two databases; Redlatch 0.1.10 used database ${database}, so keep only that one, because another would move your locks (unless they come from ioredis or node-redis, which prefer the path)`,
+            `it names two databases, or one in a parameter such as \`dbindex\`; earlier versions used database ${database}, so keep only that one, because another would move your locks (unless they come from ioredis or node-redis, which prefer the path)`,
         );
     }
     return database;
 }
 
 function unusedOf({ query, fragment, isTls }: Parts, used: readonly string[]): string[] {
-    const known = ["protocol", "db", "database", ...used];
+    const known = ["protocol", ...used];
     const unused = query
-        .filter(([key]) => !known.includes(key))
+        .filter(([key]) => !known.includes(key) && !NAMES_DATABASE.test(key))
         // Quote a key in the message only if it looks like a parameter's name. Any other key may be
         // the rest of a password that has an unescaped special character.
         .map(([key]) => (/^[a-z_]{0,40}$/.test(key) ? `\`${key}\`` : "an unknown parameter"));

@@ -1,6 +1,6 @@
 // The adapter for Bun's built-in Redis client.
 import type { Node, Reply } from "../base/node.js";
-import { addressOfUrl } from "./address.js";
+import { addressOfUrl, checkDatabase, databaseInPath } from "./address.js";
 import { refuseLibrary } from "./library.js";
 import {
     PING_HINT,
@@ -23,8 +23,8 @@ export interface BunRedisLike {
  * Send `PING` every 30 s to notice a dead connection. Set `maxRetries: 2 ** 32 - 1`, or Bun stops
  * reconnecting after an outage of half a minute. After a failover, close the client and reconnect.
  *
- * Choose the database in the path of the URL, not with `SELECT`. Bun ignores `?db=3`, also in
- * `redis+unix:///PATH?db=3`.
+ * Choose the database in the path of the URL, not with `SELECT`. Bun ignores `?db=3`, so the node
+ * refuses such a `url`.
  */
 export function bunRedis(
     client: BunRedisLike,
@@ -33,6 +33,7 @@ export function bunRedis(
     if (!client.send) refuseLibrary("bunRedis", client);
 
     const options = typeof name === "object" ? name : { name, url: undefined };
+    checkDatabase([options.url], databaseInPath(options.url));
     return {
         ...nameIfAny(options.name),
         // The `RedisClient` of Bun 1.4 has no property for its address (`redis.d.ts` of bun-types).

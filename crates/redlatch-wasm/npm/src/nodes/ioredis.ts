@@ -2,7 +2,7 @@
 import { InvalidRequestError } from "../base/error.js";
 import { sendError } from "../base/node-error.js";
 import type { Node, OwnSend, Reply } from "../base/node.js";
-import { type Server, addressOf } from "./address.js";
+import { type Server, addressOf, checkDatabase } from "./address.js";
 import { corkOf } from "./cork.js";
 import { IoredisWatch } from "./ioredis-watch.js";
 import { refuseLibrary } from "./library.js";
@@ -77,9 +77,9 @@ interface Options {
  * In a cluster, ioredis 5 can end the process with an unhandled rejection, if you lock in the first
  * slot that moves to a new server.
  *
- * The node cannot detect that it locks in the wrong database. That happens in these cases:
+ * The node refuses a client that ignores the database in its URL. For a cluster, set
+ * `redisOptions.db`. The node cannot detect a wrong database in these cases:
  *
- * - A cluster client ignores the database in a URL, and the option `db`. Set `redisOptions.db`.
  * - A path such as `/1` overrides the option `db`. For `redis://HOST//3`, ioredis reports an error,
  *   but can lock in database 0.
  * - `duplicate()` copies the options, but forgets `select()`.
@@ -95,7 +95,18 @@ export function ioredis(client: IoredisLike | Ioredis4, name?: string): Node {
             "a client with a `keyPrefix` cannot lock, because it renames the library's own keys; give the prefix to `Redlatch`",
         );
     }
+    checkIoredisDatabase(redis);
     return { ...commands(redis, name), allowsBatches: true };
+}
+
+/** ioredis copies the query of a URL into its options. A cluster keeps the URLs themselves. */
+function checkIoredisDatabase({ options = {}, startupNodes }: any): void {
+    const queryOf = (parts: any): string =>
+        typeof parts === "string"
+            ? parts
+            : `?db=${parts.db}&database=${parts.database}&dbindex=${parts.dbindex}`;
+    const used = startupNodes ? options.redisOptions?.db : options.db;
+    checkDatabase([...(startupNodes ?? []), options].map(queryOf), used);
 }
 
 /** @internal */

@@ -2,7 +2,7 @@
 import { InvalidRequestError } from "../base/error.js";
 import { sendError } from "../base/node-error.js";
 import type { Node, OwnSend, Reply, Signal } from "../base/node.js";
-import { type Server, addressOf } from "./address.js";
+import { type Server, addressOf, checkDatabase, databaseInPath } from "./address.js";
 import { libraryOf, refuseLibrary } from "./library.js";
 import { watchAuth } from "./auth.js";
 import { ServerWatch, forward } from "./server-watch.js";
@@ -28,9 +28,9 @@ type NodeRedisRouter = { masters: unknown } | { commandOptions: unknown };
  * exits. After a failover, close the client and reconnect. In a cluster, node-redis 5 does not
  * recover from a primary's crash. Version 6 does, unless the primary hangs or its address moves.
  *
- * The node cannot detect that it locks in the wrong database. That happens in these cases:
+ * The node refuses a client that ignores the database in its URL. For a cluster, set
+ * `defaults.database`. The node cannot detect a wrong database in these cases:
  *
- * - A cluster client ignores the database in a URL. Set `defaults.database`.
  * - A path such as `/1` overrides the option `database`.
  * - `duplicate()` copies the options, but forgets `select()`.
  * - A reconnect can forget a raw `SELECT`, and credentials that are not in the options.
@@ -118,6 +118,11 @@ function watchOf(client: any): ServerWatch | undefined {
 function checkNodeRedis(client: any): void {
     // ioredis, GLIDE 2.6 and node-redis 3 have a `sendCommand` with other arguments.
     if (libraryOf(client)?.[0] !== "sendCommand") refuseLibrary("nodeRedis", client);
+
+    // A client has parsed its URL into `options`. A cluster has only the private `_options`.
+    const { url, database } = client.options ?? client._options?.defaults ?? {};
+    const roots: { url?: string }[] = client._options?.rootNodes ?? [];
+    checkDatabase([url, ...roots.map((root) => root.url)], databaseInPath(url) ?? database);
 
     const refuse = (what: string): never => {
         throw new InvalidRequestError(`\`nodeRedis\` cannot use ${what}`);

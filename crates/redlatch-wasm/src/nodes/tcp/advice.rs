@@ -6,7 +6,7 @@ use std::time::Duration;
 use redlatch_core::internal::Server;
 use redlatch_core::internal::address::decode;
 use redlatch_core::internal::connecting::{
-    CHECK_BINDING, CHECK_NETWORK, OMIT_USER, TRY_TLS, TRY_WITHOUT_TLS, TURNS_TLS_ON,
+    CHECK_BINDING, CHECK_NETWORK, CHECK_SERVER, OMIT_USER, TRY_TLS, TRY_WITHOUT_TLS, TURNS_TLS_ON,
     WORKER_CLUSTER, WORKER_HANDSHAKES, WORKER_NETWORK, WORKER_SHORT_TIMEOUT, WORKER_TLS,
 };
 use redlatch_types::Vote;
@@ -27,10 +27,12 @@ pub(super) fn of_timeout(wait: Option<String>) -> NodeError {
     NodeError { text, is_denied: false, scope: Scope::AllLocks, is_disconnection: false }
 }
 
-/// Names the handshake that is still pending, and its likely cause.
+/// Names the handshake that is still pending, and its likely cause. `has_replied` says that the
+/// isolate has had a reply from this address, so TLS is not the cause.
 pub(super) fn of_wait(
     server: &Server,
     has_binding: bool,
+    has_replied: bool,
     step: Step,
     timeout: Duration,
 ) -> Option<String> {
@@ -45,8 +47,10 @@ pub(super) fn of_wait(
             format!("the connection and TLS ({CHECK_NETWORK}; {without_tls})")
         }
         (Step::Connection, false) => format!("the connection ({CHECK_NETWORK})"),
-        (Step::Auth, true) => "the login".to_owned(),
-        (Step::Auth, false) => format!("the login ({TRY_TLS})"),
+        (Step::Auth, false) if !has_replied => {
+            format!("its first reply ({CHECK_SERVER}; {TRY_TLS})")
+        }
+        (Step::Auth, _) => format!("its first reply ({CHECK_SERVER})"),
         (Step::Reply, _) => return None,
     };
 

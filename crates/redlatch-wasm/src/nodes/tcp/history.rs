@@ -54,6 +54,10 @@ impl History {
         )
     }
 
+    pub(super) const fn has_replied(&self) -> bool {
+        self.latest.get().is_some()
+    }
+
     /// Returns the two `INFO` commands for a new connection, if it should send them.
     pub(super) fn query(&self) -> Option<Vec<u8>> {
         let has_refused = self.refused_at.get().is_some_and(|at| steady() < at + INFO_PAUSE);

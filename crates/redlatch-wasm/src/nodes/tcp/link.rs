@@ -527,7 +527,8 @@ impl Link {
     }
 
     pub(super) fn explain_wait(&self, timeout: Duration) -> Option<String> {
-        advice::of_wait(&self.server, self.binding.is_some(), self.step.get(), timeout)
+        let (has_binding, has_replied) = (self.binding.is_some(), self.history.has_replied());
+        advice::of_wait(&self.server, has_binding, has_replied, self.step.get(), timeout)
     }
 
     fn timeout_error(&self, timeout: Duration) -> NodeError {
