@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-use redlatch_core::internal::names::RUN_SEPARATOR;
 use redlatch_core::{Fence, Op, Reply, Token, Ttl};
 
 use crate::command::Command;
@@ -15,6 +14,13 @@ pub const NODES: usize = 3;
 /// The token of an imaginary other client, which holds the locks that the test assigns to it.
 pub const STRANGER: Token = Token::new([1; 16], 1);
 
+/// The token of an imaginary winner of a job that has crashed.
+pub const CRASHED: Token = Token::new([2; 16], 1);
+
+/// How long the other client's lock seems to last. It is renewed for ever.
+const BUSY_MS: i64 = 30_000;
+/// How long the lock of a crashed winner lasts.
+const CRASHED_MS: u64 = 600_000;
 /// How long restarted nodes are quarantined.
 const QUARANTINE_MS: i64 = 60_000;
 
@@ -63,14 +69,16 @@ impl Default for Nodes {
 }
 
 impl Nodes {
-    /// Sets these keys on all nodes with the maximum ttl, or deletes them if `token` is `None`.
+    /// Sets these keys on all nodes, or deletes them if `token` is `None`. Only the key of
+    /// [`CRASHED`] expires within a test.
     pub fn set_keys<'a>(
         &mut self,
         now: WallMillis,
         names: impl Iterator<Item = &'a [u8]>,
         token: Option<Token>,
     ) {
-        let key = token.map(|token| Key { token, expires_at: now + Ttl::LIMIT.millis() });
+        let ttl = if token == Some(CRASHED) { CRASHED_MS } else { Ttl::LIMIT.millis() };
+        let key = token.map(|token| Key { token, expires_at: now + ttl });
         for name in names {
             self.nodes.iter_mut().for_each(|node| node.set_key(name, key));
         }
@@ -150,20 +158,15 @@ impl Behavior {
             ) if self.rejects(names) && !holds(node, now, token, names) => {
                 return Ok(match mode {
                     Mode::Fail(Cause::Quarantined) => Value::ints([2, QUARANTINE_MS]),
-                    // Pretend that another client holds the lock forever.
-                    Mode::Redis | Mode::Bypass | Mode::Fail(_) => Value::ints([0, -1, 0, 0]),
+                    Mode::Redis | Mode::Bypass | Mode::Fail(_) => Value::ints([0, BUSY_MS, 0, 0]),
                 });
             }
             (Mode::Redis | Mode::Fail(Cause::Contended), Command::Inspect { names, .. })
                 if self.rejects(names)
                     && names.iter().all(|name| node.key(now, name).is_none()) =>
             {
-                // Report a ttl if this is a job's lock. Without a ttl, the client would mistake the
-                // key for foreign data.
-                let is_run = names.iter().any(|name| name.contains(&RUN_SEPARATOR.as_bytes()[0]));
-                let left = if is_run { Ttl::LIMIT.millis().cast_signed() } else { -1 };
                 let holder = Value::Bytes(STRANGER.to_hex().to_vec());
-                return Ok(Value::Array(vec![holder, Value::Int(left), Value::Int(0)]));
+                return Ok(Value::Array(vec![holder, Value::Int(BUSY_MS), Value::Int(0)]));
             }
             // Hide that the node has no append-only file, or the client would warn of that.
             (_, Command::Info) => {

@@ -66,7 +66,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use redlatch_core::{NodeId, Token};
 #[doc(inline)]
 pub use redlatch_node::internal::fake::Cause;
-use redlatch_node::internal::fake::{Behavior, Mode, NODES, Nodes, STRANGER};
+use redlatch_node::internal::fake::{Behavior, CRASHED, Mode, NODES, Nodes, STRANGER};
 use redlatch_types::{Error, Resources};
 
 use self::node::FakeNode;
@@ -194,6 +194,15 @@ impl Fake {
         self.cluster.set_keys(&self.cluster.run(job, run), Some(STRANGER.done()));
     }
 
+    /// Makes it look as if the client that was running `job` for this `run` had crashed. `once`
+    /// then waits 15 s for a sign of life, and fails as `Blocked`. After ten minutes, the job can
+    /// run again.
+    ///
+    /// With [`Builder::build_fake_on_tokio`] and a paused clock, that takes no real time.
+    pub fn crash_job(&self, job: &str, run: impl fmt::Display) {
+        self.cluster.set_keys(&self.cluster.run(job, run), Some(CRASHED));
+    }
+
     /// Makes the nodes forget this `run` of `job`, so that it can run again.
     pub fn forget_job(&self, job: &str, run: impl fmt::Display) {
         self.cluster.set_keys(&self.cluster.run(job, run), None);
@@ -209,6 +218,11 @@ impl Fake {
     /// Makes every acquire fail with `cause`.
     pub fn fail(&self, cause: Cause) {
         lock(&self.cluster.nodes).behavior.mode = Mode::Fail(cause);
+    }
+
+    /// Undoes [`fail`](Self::fail). The nodes still have their keys.
+    pub fn recover(&self) {
+        lock(&self.cluster.nodes).behavior.mode = Mode::Redis;
     }
 
     /// Grants, extends and releases every lock, even if another client holds it: for tests that are

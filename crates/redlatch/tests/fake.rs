@@ -197,7 +197,10 @@ async fn contention_on_command_is_told_without_the_wait() {
     assert_contended(redlatch.try_acquire("job", endless()).await);
     let by = std::time::Instant::now() + FOREVER;
     assert_contended(redlatch.acquire_by(by, "job", endless()).await);
-    assert_eq!(state(&redlatch, "job").await, LockState::Held { remaining: None });
+    assert_eq!(
+        state(&redlatch, "job").await,
+        LockState::Held { remaining: Some(Duration::from_secs(30)) }
+    );
     drop(acquire(&redlatch, "other").await);
     fake.free("job");
     assert_eq!(state(&redlatch, "job").await, LockState::Free);
@@ -568,4 +571,23 @@ async fn a_job_is_skipped_after_its_winner_has_shown_life() {
     };
     let (first, late) = tokio::join!(redlatch.once("job", 1, FOREVER, work), late);
     assert_eq!((first, late), (Ok(Some(())), Ok(Ok(None))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_shows_a_busy_lock_the_end_of_an_outage_and_a_crashed_winner() {
+    let (redlatch, fake) = Redlatch::builder().build_fake_on_tokio().expect("a runtime");
+    fake.contend("seat");
+    fake.finish_job("job", 1);
+    fake.fail(Cause::NoQuorum);
+    assert!(matches!(redlatch.is_done("job", 1).await, Err(Error::NoQuorum { .. })));
+
+    fake.recover();
+    assert!(redlatch.is_done("job", 1).await.unwrap());
+    let busy = redlatch.try_acquire("seat", FOREVER).await.unwrap_err();
+    assert!(matches!(busy, Error::Contended { retry_after: Some(_), .. }), "{busy:?}");
+    assert!(!busy.to_string().contains("never"), "{busy}");
+
+    fake.crash_job("job", 2);
+    let crashed = redlatch.once("job", 2, FOREVER, async |_| Ok::<_, Error>(())).await.unwrap_err();
+    assert!(matches!(crashed, Error::Blocked { retry_after: Some(_), .. }), "{crashed:?}");
 }

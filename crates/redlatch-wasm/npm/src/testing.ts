@@ -1,13 +1,14 @@
 // A test double. Only the node is fake: locks, errors, timers and `using` are real.
 import { sleep, systemTime } from "./base/clock.js";
-import { MIN_KEEP, RUN_SEPARATOR, TOKEN_DIGITS } from "./base/constants.js";
+import { MIN_KEEP, NO_SIGN_OF_LIFE, TOKEN_DIGITS } from "./base/constants.js";
 import type { ClientOptions, LockOptions } from "./base/options.js";
 import { systemPlatform } from "./base/runtime.js";
 import { MemoryNode } from "./fake/node.js";
 import { markOf } from "./fake/scripts.js";
 import { Redlatch } from "./index.js";
-import type { Extras } from "./lock/call.js";
+import type { Extras, Run } from "./lock/call.js";
 import type { Hold } from "./lock/hold.js";
+import { blocked } from "./recipes/job.js";
 import { nameOf } from "./recipes/once.js";
 
 /** A client with an in-memory node that your test controls. Works with fake timers. */
@@ -28,19 +29,17 @@ export class FakeRedlatch extends Redlatch {
         this.platform = {
             ...systemPlatform,
             sleep: async (ms, isAwaited) => (node.isDown ? undefined : sleep(ms, isAwaited)),
-            // Don't retry failed releases: `reset`, which ends an outage, deletes all keys anyway.
+            // Don't retry failed releases, so that no timer outlives its call.
             skipsLateReleases: true,
-            // No winner can die here, and frozen timers would send no heartbeat.
-            trustsWinners: true,
         };
     }
 
-    /** Simulates another client holding the lock. Your code gets a `ContendedError` immediately. */
+    /**
+     * Simulates another client that holds the lock, and renews it until you call `free`. Your code
+     * gets a `ContendedError` immediately, with a `retryAfter` of 30 s.
+     */
     contend(resource: string): void {
-        // If the resource is the lock of a `once` job, give its key an expiry: `once` treats a key
-        // that never expires as application data, not as a lock.
-        const ttl = resource.includes(RUN_SEPARATOR) ? JOB_TTL : Infinity;
-        this.#node.keys.set(this.#prefix + resource, STRANGER, ttl);
+        this.#node.keys.setRenewed(this.#prefix + resource, STRANGER, BUSY_TTL);
     }
 
     /** Simulates the other client releasing the lock. */
@@ -59,6 +58,14 @@ export class FakeRedlatch extends Redlatch {
         this.#node.keys.set(this.#prefix + nameOf(job, run), markOf(STRANGER), JOB_TTL);
     }
 
+    /**
+     * Simulates another client having crashed in this `once` job. For ten minutes, `once` gets a
+     * `BlockedError` immediately, and `runOnce` finds the job running.
+     */
+    crashJob(job: string, run: string | number | Date): void {
+        this.#node.keys.set(this.#prefix + nameOf(job, run), CRASHED, CRASHED_TTL);
+    }
+
     /** Makes the node forget this `once` job, so that it can run again. */
     forgetJob(job: string, run: string | number | Date): void {
         this.#node.keys.delete(this.#prefix + nameOf(job, run));
@@ -75,6 +82,11 @@ export class FakeRedlatch extends Redlatch {
     /** Takes the node down. Your code gets a `NoQuorumError` immediately. */
     fail(): void {
         this.#node.isDown = true;
+    }
+
+    /** Brings the node back up, with its keys, also those whose release has failed. */
+    recover(): void {
+        this.#node.isDown = false;
     }
 
     /** Brings the node back up, without any keys. */
@@ -102,12 +114,10 @@ export class FakeRedlatch extends Redlatch {
         options: LockOptions,
         extras: Extras,
     ): Promise<Hold> {
-        const hasClaim = extras.run && extras.run.keep >= MIN_KEEP;
-        if (hasClaim) this.#node.expectClaim(this.#prefix + names[0]);
-
+        const own = extras.run ? { ...extras, run: this.#beginRun(names, extras.run) } : extras;
         const all: Extras = names.some(this.#isHopeless)
-            ? { singleAttempt: "repeatAfterSplitVote", ...extras }
-            : extras;
+            ? { singleAttempt: "repeatAfterSplitVote", ...own }
+            : own;
         const lock = await super.acquireHold(names, ttl, options, all);
         return this.#remember(names, lock);
     }
@@ -124,6 +134,19 @@ export class FakeRedlatch extends Redlatch {
     readonly #isHopeless = (name: string): boolean =>
         this.#node.isDown || this.#node.keys.get(this.#prefix + name) === STRANGER;
 
+    /** Waits for no sign of life: frozen timers would send none, and only `crashJob` kills. */
+    #beginRun(names: readonly string[], run: Run): Run {
+        const key = this.#prefix + names[0];
+        const { keys, isDown } = this.#node;
+        const hasCrashed = !isDown && keys.get(key) === CRASHED;
+        if (hasCrashed && run.needsLife && run.wait !== 0) {
+            throw blocked(names, NO_SIGN_OF_LIFE, [], keys.timeLeft(key));
+        }
+
+        if (run.keep >= MIN_KEEP) this.#node.expectClaim(key);
+        return { ...run, needsLife: false, wait: hasCrashed ? 0 : run.wait };
+    }
+
     #remember(names: readonly string[], lock: Hold): Hold {
         for (const name of names) this.#locks.set(name, [...this.#holders(name), lock]);
         return lock;
@@ -137,5 +160,10 @@ export class FakeRedlatch extends Redlatch {
 /** The token of the other client. */
 const STRANGER = /* @__PURE__ */ "1".repeat(TOKEN_DIGITS);
 
+/** The token of a client that has crashed. */
+const CRASHED = /* @__PURE__ */ "2".repeat(TOKEN_DIGITS);
+
+const BUSY_TTL = 30_000;
+const CRASHED_TTL = 600_000;
 /** Longer than any test, in ms. */
 const JOB_TTL = 1e12;

@@ -295,7 +295,7 @@ function realSide(options, editScript) {
         locks: [],
         isPlain: plain,
         stranger: {
-            contend: (name) => server.client.set(keyPrefix + name, STRANGER),
+            contend: (name) => server.client.set(keyPrefix + name, STRANGER, "PX", 30_000),
             free: (name) => server.client.del(keyPrefix + name),
         },
         /** Waits until the client has all its answers, and sends no further command. */

@@ -152,3 +152,23 @@ fn a_lock_on_another_executor_fails_with_the_remedy() {
 fn a_test_that_is_stuck_panics() {
     with_fake(async |_, _| pending().await);
 }
+
+#[test]
+fn it_shows_a_busy_lock_the_end_of_an_outage_and_a_crashed_winner() {
+    with_fake(async |redlatch, fake| {
+        fake.contend("seat");
+        fake.finish_job("job", 1);
+        fake.fail(Cause::NoQuorum);
+        assert!(matches!(redlatch.is_done("job", 1).await, Err(Error::NoQuorum { .. })));
+
+        fake.recover();
+        assert!(redlatch.is_done("job", 1).await.unwrap());
+        let busy = redlatch.try_acquire("seat", TTL).await.unwrap_err();
+        assert!(matches!(busy, Error::Contended { retry_after: Some(_), .. }), "{busy:?}");
+        assert!(!busy.to_string().contains("never"), "{busy}");
+
+        fake.crash_job("job", 2);
+        let crashed = redlatch.once("job", 2, TTL, async |_| Ok::<_, Error>(())).await.unwrap_err();
+        assert!(matches!(crashed, Error::Blocked { retry_after: Some(_), .. }), "{crashed:?}");
+    });
+}

@@ -1,7 +1,7 @@
 // Keys that expire like Redis keys.
 
 export class Keys<Value> {
-    readonly #entries = new Map<string, { value: Value; until: number }>();
+    readonly #entries = new Map<string, { value: Value; until: number; ttl?: number }>();
 
     /** `now` returns the time in whole ms. */
     constructor(readonly now: () => number) {}
@@ -11,10 +11,10 @@ export class Keys<Value> {
         return entry && this.now() <= entry.until ? entry.value : null;
     }
 
-    /** Returns a key's remaining ttl in ms: `Infinity` if it never expires, 0 if it is missing. */
+    /** Returns a key's remaining ttl in ms, or 0 if it is missing. */
     timeLeft(key: string): number {
         const entry = this.#entries.get(key);
-        return entry ? Math.max(entry.until - this.now(), 0) : 0;
+        return entry ? (entry.ttl ?? Math.max(entry.until - this.now(), 0)) : 0;
     }
 
     /** Returns the `timeLeft` of the key that lives longest, or `undefined` if there is none. */
@@ -27,6 +27,11 @@ export class Keys<Value> {
 
     set(key: string, value: Value, ttl: number): void {
         this.setUntil(key, value, this.now() + ttl);
+    }
+
+    /** Sets a key that always has `ttl` ms left, as if its holder renewed it. */
+    setRenewed(key: string, value: Value, ttl: number): void {
+        this.#entries.set(key, { value, until: Infinity, ttl });
     }
 
     setUntil(key: string, value: Value, until: number): void {

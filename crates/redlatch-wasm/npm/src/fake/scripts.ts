@@ -13,8 +13,6 @@ import { Keys } from "./keys.js";
 
 const REJECTED = 0;
 const ACCEPTED = 1;
-/** The time to live that Redis reports for a key that never expires. */
-const NEVER = -1;
 
 const MICROS_PER_MS = 1000;
 const MICROS_PER_SECOND = 1_000_000;
@@ -69,13 +67,16 @@ export class Scripts {
             case constants.ACQUIRE:
             case constants.ACQUIRE_SEVERAL:
                 return this.#acquire(locks, args);
+            // This node evicts nothing, so it ignores the key for the copy of a job's mark.
             case constants.EXTEND:
+                return this.#extend([lock], args);
             case constants.EXTEND_SEVERAL:
                 return this.#extend(locks, args);
             case constants.RELEASE:
             case constants.RELEASE_SEVERAL:
                 return this.#release(locks, args);
             case constants.INSPECT:
+                return this.#inspect([lock]);
             case constants.INSPECT_SEVERAL:
                 return this.#inspect(locks);
             case constants.MARK:
@@ -148,7 +149,7 @@ export class Scripts {
     #replace(lock: string, [token = "", pattern = ""]: string[]): Reply[] {
         const left = this.keys.timeLeft(lock);
         const matches = this.keys.get(lock)?.match(pattern);
-        if (!matches || left === Infinity) return [REJECTED];
+        if (!matches) return [REJECTED];
 
         this.keys.set(lock, token, left);
         return [ACCEPTED];
@@ -248,10 +249,9 @@ export class Scripts {
         return values.find((value) => value !== null) ?? null;
     }
 
-    /** Returns the ms until all these locks are free, or `NEVER`. */
+    /** Returns the ms until all these locks are free. */
     #ttlOf(locks: string[]): number {
-        const longest = Math.max(...locks.map((lock) => this.keys.timeLeft(lock)));
-        return longest === Infinity ? NEVER : longest;
+        return Math.max(...locks.map((lock) => this.keys.timeLeft(lock)));
     }
 
     /** Returns the highest fence of these locks, or 0. */

@@ -114,10 +114,22 @@ function errorOf(lock: JobLock, votes: readonly Vote[], time: number): AcquireEr
     if (verdict === Verdict.Done) return new Skipped("done", votes);
     if (verdict === Verdict.Running) return new Skipped("running", votes);
 
-    const notRun = `job ${quoted(lock.label)} was not run: `;
-    if (verdict === Verdict.Overloaded) return new OverloadedError(notRun + OVERLOADED);
+    if (verdict === Verdict.Overloaded) return new OverloadedError(notRun(lock.label) + OVERLOADED);
+    return blocked(lock.label, verdict - Verdict.Blocked, votes, time);
+}
 
-    const message = notRun + OBSTACLES[verdict - Verdict.Blocked];
+function notRun(label: readonly string[]): string {
+    return `job ${quoted(label)} was not run: `;
+}
+
+/** Returns the error for an `Obstacle`, which lasts for `time` unless that is -1. @internal */
+export function blocked(
+    label: readonly string[],
+    obstacle: number,
+    votes: readonly Vote[],
+    time: number,
+): BlockedError {
+    const message = notRun(label) + OBSTACLES[obstacle];
     if (time < 0) return new BlockedError(message, votes);
 
     const left = time < 100_000 ? duration(time) : `${Math.ceil(time / 60_000)} min`;

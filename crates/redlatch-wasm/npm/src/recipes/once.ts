@@ -148,7 +148,7 @@ function extrasOf(
     { job, keep, wait, needsLife }: Omit<Run, "extraRequests" | "since">,
     options: LockOptions,
 ): Extras {
-    const { core, clock, platform } = context;
+    const { core, clock } = context;
     const unset = -1;
     const since = clock.performance();
     return {
@@ -160,7 +160,7 @@ function extrasOf(
             job,
             keep,
             wait,
-            needsLife: needsLife && !platform.trustsWinners,
+            needsLife,
             extraRequests: extraRequests(context, wait ?? WAIT, options),
             since,
         },

@@ -52,7 +52,7 @@ use std::time::Duration;
 use redlatch_core::{Loss, Token};
 #[doc(inline)]
 pub use redlatch_node::internal::fake::Cause;
-use redlatch_node::internal::fake::{Behavior, Mode, NODES, Nodes, STRANGER};
+use redlatch_node::internal::fake::{Behavior, CRASHED, Mode, NODES, Nodes, STRANGER};
 use redlatch_types::{Error, Resources};
 
 use self::executor::Executor;
@@ -142,6 +142,13 @@ impl Fake {
         self.set_keys(&Resources::of_run(job, run), Some(STRANGER.done()));
     }
 
+    /// Makes it look as if the client that was running `job` for this `run` had crashed. `once`
+    /// then waits 15 s for a sign of life, and fails as `Blocked`. After ten minutes, the job can
+    /// run again.
+    pub fn crash_job(&self, job: &str, run: impl fmt::Display) {
+        self.set_keys(&Resources::of_run(job, run), Some(CRASHED));
+    }
+
     /// Makes the nodes forget this `run` of `job`, so that it can run again.
     pub fn forget_job(&self, job: &str, run: impl fmt::Display) {
         self.set_keys(&Resources::of_run(job, run), None);
@@ -169,6 +176,11 @@ impl Fake {
     /// Makes every acquire fail with `cause`.
     pub fn fail(&self, cause: Cause) {
         self.nodes.borrow_mut().behavior.mode = Mode::Fail(cause);
+    }
+
+    /// Undoes [`fail`](Self::fail). The nodes still have their keys.
+    pub fn recover(&self) {
+        self.nodes.borrow_mut().behavior.mode = Mode::Redis;
     }
 
     /// Grants, extends and releases every lock, even if another client holds it: for tests that are
