@@ -1,5 +1,13 @@
 // Takes one step of a check for each request. It judges nothing, because its clock is under test.
-import { ContendedError, NoQuorumError, RedlatchError, adopt, handOver, isDone, once } from "redlatch";
+import {
+    ContendedError,
+    NoQuorumError,
+    RedlatchError,
+    adopt,
+    handOver,
+    isDone,
+    once,
+} from "redlatch";
 import type { Lease, Redlatch } from "redlatch";
 import { connect } from "redlatch/connect";
 

@@ -6,7 +6,8 @@
 //! # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
 //! # fn main() -> Done { run_blocking(|redlatch| {
 //! # let in_memory = redlatch;
-//! let redlatch = redlatch::blocking::Redlatch::new(["redis://a", "redis://b", "redis://c"])?;
+//! let builder = redlatch::Redlatch::builder().node("redis://localhost").key_prefix("lock:");
+//! let redlatch = redlatch::blocking::Redlatch::from(builder.build()?);
 //! # let redlatch = in_memory;
 //! let guard = redlatch.acquire("report", Duration::from_secs(30))?;
 //! assert!(guard.is_valid());

@@ -77,6 +77,7 @@ impl Redlatch {
 ///     .node("redis://10.0.0.1:6379")
 ///     .node("rediss://locker:s3cret@10.0.0.2:6379")
 ///     .named_node("attic", "redis+unix:///run/redis/attic.sock")
+///     .key_prefix("lock:")
 ///     .connect_timeout(Duration::from_millis(500))
 ///     .build()?;
 /// # Ok::<(), redlatch::Error>(())
@@ -189,6 +190,7 @@ impl Builder {
     ///
     /// let redlatch = Redlatch::builder()
     ///     .node("redis://localhost")
+    ///     .key_prefix("lock:")
     /// #   .in_memory()
     ///     .build()?;
     ///
@@ -288,6 +290,7 @@ impl Builder {
     ///
     /// let redlatch = Redlatch::builder()
     ///     .node("redis://10.0.0.1")
+    ///     .key_prefix("lock:")
     ///     .credentials(|_node: &str| async {
     ///         let password = std::fs::read_to_string("/run/secrets/redis")?;
     ///         Ok::<_, std::io::Error>(Credentials::new("locker", password.trim_end()))
@@ -340,6 +343,7 @@ impl Builder {
     ///
     /// let redlatch = Redlatch::builder()
     ///     .node("redis://localhost")
+    ///     .key_prefix("lock:")
     ///     .restart_guard(Duration::from_mins(1))
     /// #   .in_memory()
     ///     .build()?;
@@ -397,6 +401,7 @@ impl Builder {
     ///
     /// let redlatch = Redlatch::builder()
     ///     .node("redis://localhost")
+    ///     .key_prefix("lock:")
     ///     .defaults(|options| options.wait(Duration::from_secs(2)).without_fence())
     /// #   .in_memory()
     ///     .build()?;
@@ -456,6 +461,7 @@ impl Builder {
     /// # fn alert(_: &str) {}
     /// let redlatch = redlatch::Redlatch::builder()
     ///     .node("redis://10.0.0.1")
+    ///     .key_prefix("lock:")
     ///     .on_diagnostic(|diagnostic| {
     ///         alert(&format!("{diagnostic}; {}", diagnostic.problem.hint()));
     ///     })

@@ -20,7 +20,7 @@
 //!     .set_buckets_for_metric(Matcher::Prefix("redlatch_".into()), &redlatch::metrics::BUCKETS)?;
 //! builder.install()?;
 //! # */
-//! let redlatch = redlatch::Redlatch::new(["redis://10.0.0.1"])?;
+//! let redlatch = redlatch::Redlatch::builder().node("redis://a").key_prefix("lock:").build()?;
 //! # Ok::<(), redlatch::Error>(())
 //! ```
 

@@ -21,6 +21,7 @@
 //!     .transport("a", Tunnel())
 //!     .transport("b", Tunnel())
 //!     .transport("c", Tunnel())
+//!     .key_prefix("lock:")
 //!     .build()?;
 //! # Ok::<(), redlatch::Error>(())
 //! ```

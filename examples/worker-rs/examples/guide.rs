@@ -53,7 +53,10 @@ fn private_node(env: &Env) -> worker::Result<Webdis> {
 #[event(fetch)]
 async fn fetch(request: HttpRequest, env: Env, _: Context) -> worker::Result<Response<Body>> {
     let redlatch = match request.uri().query() {
-        Some("private") => Redlatch::new([private_node(&env)?]).map_err(to_worker_error)?,
+        Some("private") => {
+            let builder = Redlatch::builder().node(private_node(&env)?).key_prefix("lock:");
+            builder.build().map_err(to_worker_error)?
+        }
         _ => client(&env)?,
     };
 

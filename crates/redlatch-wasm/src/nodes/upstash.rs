@@ -58,6 +58,7 @@ impl Upstash {
     /// # let token = "secret";
     /// let result = Redlatch::builder()
     ///     .node(Upstash::new("https://lock-1.example.com", token))
+    ///     .key_prefix("lock:")
     ///     .build();
     /// assert!(result.is_ok()); // no request is sent before the first lock
     /// # Ok(()) }) }
