@@ -55,7 +55,7 @@ simulated("on Supabase, the waiters of a client line up as in Node.js", async (t
 
 simulated("work keeps its lock for hours, and is reported once unless it has a limit", async (t) => {
     const { mock } = t.mock.method(process, "emitWarning", () => {});
-    const reported = () => mock.calls.map(({ arguments: [text] }) => /`(.*)` has been held for an hour/.exec(text)[1]).sort();
+    const reported = () => mock.calls.flatMap(({ arguments: [text] }) => /`(.*)` has been held for an hour/.exec(text)?.[1] ?? []).sort();
     const client = service(nodesOf({ nodes: 1 }));
     const work = () => sleep(2.2 * HOUR);
 

@@ -200,13 +200,14 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
             fails_nowhere,
             Bug::NoPatience,
         ),
-        (evicted, fails_nowhere, Bug::IgnoresCopy),
+        (evicted, runs_once, Bug::IgnoresCopy),
         (duplicate, runs_once, Bug::FillsAfterMajority),
         (Scenario { replicas: 1, ..with(Fault::Revoked) }, |it| it.marks[0] < 2, Bug::FillsAtOnce),
         (with(Fault::LateMarks), |it| it.marks[1] == 0, Bug::FillsInScript),
     ] {
         for seed in seeds(SEEDS) {
-            assert!(is_right(&scenario.run(seed)), "{scenario:?}, seed {seed}");
+            let outcome = scenario.run(seed);
+            assert!(is_right(&outcome), "{scenario:?}, seed {seed}: {outcome:?}");
         }
         let canary = Scenario { bug: Some(bug), ..scenario };
         assert!(seeds(SEEDS).any(|seed| !is_right(&canary.run(seed))), "{bug:?} is not found");
