@@ -110,7 +110,7 @@ impl ServerStart {
         })
     }
 
-    /// Stands for a server that has answered `INFO` with `NOPERM`. `failures` counts the attempts
+    /// Stands for a server that has rejected `INFO` with `NOPERM`. `failures` counts the attempts
     /// to connect to the node that have failed so far.
     ///
     /// Each new failure counts as a restart. A connection that has merely closed is no such sign,
@@ -207,7 +207,7 @@ pub(crate) struct Doubt {
     nodes: NodeSet,
     /// Those of `nodes` that do not count at all before `grace_ends`.
     in_grace: NodeSet,
-    /// Those of `nodes` that cannot veto, because they may have brought released keys back.
+    /// The subset of `nodes` that cannot veto, because they may have restored released keys.
     stale: NodeSet,
     pub(crate) grace_ends: Instant,
     ends: Instant,

@@ -114,7 +114,7 @@ pub struct Votes {
     pub(crate) content: Content,
     /// The restarted nodes, if they have made the acquire fail; see [`Session::veto`].
     restarted: NodeSet,
-    /// What a job has found out, if the lock is a job's.
+    /// The job's verdict, if the lock belongs to a job.
     pub(crate) verdict: Option<Verdict>,
 }
 

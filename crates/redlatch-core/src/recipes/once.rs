@@ -102,7 +102,7 @@ pub fn lock_ttl(
     }
 }
 
-/// What one call asks of a run, and what its transport allows.
+/// The options of one call for a run, and the limits of its transport.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
     /// How long the nodes remember the run.

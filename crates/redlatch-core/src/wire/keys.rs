@@ -127,7 +127,7 @@ impl<'a> OwnKey<'a> {
         }
     }
 
-    /// Returns the key for the copy of a job's mark, if `name` is that of a run.
+    /// Returns the key for the copy of a job's mark, if `name` identifies a run.
     ///
     /// A node checks each key of a script against the user's permissions, so this key begins with
     /// `name`: any pattern that allows all runs of a job allows it too. A run without a name

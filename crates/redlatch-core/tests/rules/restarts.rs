@@ -345,7 +345,9 @@ fn a_lock_that_a_restart_has_cost_keeps_its_other_keys_until_the_release_or_for_
             client.session.handle_timeout(client.now);
             client.drain();
         }
-        assert!((ms(released_at)..ms(released_at + 500)).contains(&client.now), "{:?}", client.now);
+        // Only keys that are left to expire have no exact time.
+        let latest = if released_at < 30_000 { released_at } else { released_at + 499 };
+        assert!((ms(released_at)..=ms(latest)).contains(&client.now), "{:?}", client.now);
         let is_released =
             matches!(client.commands[..], [_, Command { op: Op::Release { .. }, .. }, _]);
         assert_eq!(is_released, released_at < 30_000);

@@ -1,4 +1,4 @@
-//! The methods with which JavaScript drives a job, besides those of any lock.
+//! The job-specific methods that JavaScript calls.
 //!
 //! A key is passed as its `value` and its remaining ttl, `left`: see `recipes.rs`.
 

@@ -20,7 +20,7 @@ thread_local! {
 pub(super) struct History {
     /// Set by the first lock of a client without a restart guard.
     is_wanted: Cell<bool>,
-    /// What `INFO` has shown last, and when.
+    /// The server's start according to the latest `INFO`, and the time of that reply.
     latest: Cell<Option<(ServerStart, Duration)>>,
     /// When the server was first seen to be back from its latest restart.
     restarted_at: Cell<Option<Duration>>,

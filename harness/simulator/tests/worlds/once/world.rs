@@ -1,5 +1,5 @@
-//! Replicas that run the shipped `Job`, and their nodes. A planted bug changes what a job is told,
-//! or what is done with its output.
+//! Replicas that run the shipped `Job`, and their nodes. A planted bug changes a job's input or
+//! output.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

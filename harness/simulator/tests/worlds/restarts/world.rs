@@ -26,7 +26,7 @@ pub(crate) const GRACE: u64 = 6 * SECOND;
 /// little of the grace is left for a holder to renew and stop.
 const MAX_UNSEEN_LOADING: u64 = 200 * MS;
 
-/// A session whose errors can become those of a real driver.
+/// A session whose errors can be converted to a real driver's errors.
 pub(crate) type Session = redlatch_core::Session<&'static str>;
 
 pub(crate) struct World<'a> {
